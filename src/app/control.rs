@@ -242,9 +242,8 @@ impl Control {
             let joined = link.join(settings.clone(), name, self.gossip.take(), tasks);
             let cluster = joined.await.map_err(|error| StartError::Cluster(Box::new(error)))?;
             self.metrics.collector(Box::new(cluster.collector()));
-            if self.old_process.is_some() {
-                cluster_link::wait_for_members(&cluster, &inherited.will_holders).await;
-            }
+            let members = self.old_process.is_some().then_some(inherited.members);
+            cluster_link::wait_for_members(&cluster, members).await;
             Tier::new(orders, cluster)
         } else {
             tasks.spawn(orders.clone().expire());

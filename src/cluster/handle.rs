@@ -26,6 +26,7 @@ use tidegate_tier::members::own_record::OwnRecord;
 use tidegate_tier::members::roster::{Attendance, SeedAddresses};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::time::timeout_at;
 
 /// Opened gossip messages that may wait for chitchat. More are dropped and counted.
 const GOSSIP_QUEUE: usize = 256;
@@ -36,6 +37,9 @@ const COMMAND_QUEUE: usize = 256;
 
 /// A goodbye takes some 20 ms. A stuck task must not delay the stop.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The longest that a start waits for the members. An introduction takes two or three round trips.
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// This instance, as the other members see it.
 #[derive(Clone)]
@@ -73,6 +77,7 @@ pub struct PoolSide {
 }
 
 pub(super) struct Inner {
+    started_at: Instant,
     addr: watch::Receiver<SocketAddr>,
     view: watch::Receiver<Arc<ClusterView>>,
     commands: mpsc::Sender<ClusterCommand>,
@@ -81,6 +86,7 @@ pub(super) struct Inner {
     pub(super) changed: Arc<ChangeSignal>,
     seeds: watch::Sender<Vec<Seed>>,
     seed_addrs: watch::Receiver<Arc<Vec<SocketAddr>>>,
+    seed_origins: watch::Receiver<SeedAddresses>,
     attendance: watch::Receiver<Arc<Attendance>>,
     interval: watch::Sender<Duration>,
     pub(super) transport: Arc<ClusterTransport>,
@@ -130,6 +136,19 @@ impl Cluster {
     /// The tier as this instance sees it. The last value stays readable.
     pub fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.inner.view.clone()
+    }
+
+    /// Returns when the view has the records of all members, or a moment after the start if there are none, or one is silent.
+    pub async fn introduced(&self) {
+        let (deadline, mut view) = (self.inner.started_at + INTRODUCTION_TIMEOUT, self.view());
+        drop(timeout_at(deadline.into(), view.wait_for(|view| view.is_introduced)).await);
+    }
+
+    /// Returns when it is known that the seeds name no other instance.
+    pub async fn found_no_other_seeds(&self) {
+        // The addresses are published after each seed, and their origins after the last one.
+        let mut rounds = self.inner.seed_origins.clone();
+        while rounds.changed().await.is_ok() && self.has_other_seeds() {}
     }
 
     /// The address that peers send to.
@@ -384,6 +403,7 @@ impl Startup {
         tasks.spawn_to_completion(seeds.run());
         let cluster = Cluster {
             inner: Arc::new(Inner {
+                started_at: now,
                 addr: own_addr,
                 view: view_reader,
                 commands,
@@ -392,6 +412,7 @@ impl Startup {
                 changed,
                 seeds: seeds_tx,
                 seed_addrs,
+                seed_origins: seed_origins.clone(),
                 attendance: attendance_reader,
                 interval,
                 transport: self.transport,

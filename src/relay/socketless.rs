@@ -10,7 +10,7 @@ use super::worker_clock::WorkerClock;
 use crate::clock::now;
 use crate::close_reason::CloseReason;
 use crate::pool::Slot;
-use crate::wills::{HeldConnection, HoldTicket, Wills};
+use crate::wills::{HeldConnection, HeldSocket, HoldTicket, Wills};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -111,14 +111,10 @@ impl SocketlessConnection {
         self.connection.expect_return(&self.listener.wills, reason, true)
     }
 
-    pub(crate) fn hold_span(&self) -> Duration {
-        self.listener.wills.settings().hold
-    }
-
-    /// What is left when the client has gone.
-    pub(crate) fn into_held<S>(self, socket: S, slot: Slot) -> HeldConnection<S> {
+    /// The client has gone.
+    pub(crate) fn hold(self, ticket: HoldTicket, socket: impl HeldSocket, slot: Slot) {
         let details = self.connection.details();
-        HeldConnection {
+        let held = HeldConnection {
             socket,
             transport: Box::new(TransportLayers::default()),
             keep_alive: Duration::from_secs(details.keep_alive_s.into()),
@@ -126,7 +122,9 @@ impl SocketlessConnection {
             lost: details.lost_in_hold(),
             slot: Some(slot),
             permit: None,
-        }
+        };
+        drop(details);
+        self.connection.hold(ticket, held, self.listener.wills.settings().hold);
     }
 }
 

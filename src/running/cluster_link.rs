@@ -69,7 +69,7 @@ impl ClusterLink {
             tasks,
         )
         .await?;
-        wills.join(cluster.clone());
+        wills.membership.join(cluster.clone());
         tasks.spawn(log_problems(cluster.clone()));
         tasks.spawn(Arc::clone(pools.jobs()).connect(cluster.clone()));
         tasks.spawn(Arc::clone(pools.name()).connect(cluster.clone()));
@@ -191,20 +191,17 @@ fn warn_if_alone(cluster: &Cluster) {
     );
 }
 
-/// Waits briefly for the state of another member, and for that of the members that hold wills. Without it, this instance would accept
-/// clients without knowing the brokers' load, and without ending their holds.
-pub(crate) async fn wait_for_members(cluster: &Cluster, will_holders: &[SocketAddr]) {
-    const TIMEOUT: Duration = Duration::from_millis(250);
-    cluster.contact(will_holders.to_vec());
-    let mut view = cluster.view();
-    let joined = view.wait_for(|view| {
-        let has_record = |addr: &SocketAddr| {
-            view.members.iter().any(|member| member.addr == *addr && !member.pools.is_empty())
-        };
-        !view.is_alone() && will_holders.iter().all(has_record)
-    });
-    // After the timeout, there may be no other member.
-    drop(tokio::time::timeout(TIMEOUT, joined).await);
+/// Waits briefly for the records of the members. Without them, this instance would accept clients without knowing the brokers' load, and
+/// without ending their holds. `inherited`: the members of the process that it replaces, if any.
+pub(crate) async fn wait_for_members(cluster: &Cluster, inherited: Option<Vec<SocketAddr>>) {
+    let takes_over = inherited.is_some();
+    cluster.contact(inherited.unwrap_or_default());
+    tokio::select! {
+        biased;
+        () = cluster.introduced() => {}
+        // Members that have this instance as their seed are already sending to the socket of an old process.
+        () = cluster.found_no_other_seeds(), if !takes_over => {}
+    }
 }
 
 /// Connects a pool with the cluster, in both directions.

@@ -63,6 +63,7 @@ impl Scenario {
             delay: 1..=[1, 2, 5, 20][rng.usize(..4)],
             loss: [0.0, 0.0, 0.0, 0.02][rng.usize(..4)],
             broker_latency: [1, 5, 40][rng.usize(..3)],
+            handshake: if seed.is_multiple_of(2) { 150 } else { 0 },
             ..Setup::new(seed, instances, brokers)
         };
         let step = |rng: &mut Rng| match rng.u8(..14) {

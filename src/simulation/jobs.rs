@@ -149,30 +149,6 @@ fn readers_keep_no_order_and_no_return_from_another_member() {
 }
 
 #[test]
-fn a_member_that_has_missed_the_end_of_many_holds_finds_the_next_few() {
-    let settings = "goodbye.hold = '3s'".to_owned();
-    Setup { settings, ..Setup::new(1, 2, 2) }.run(|world| async move {
-        let quick = |id| (Device { absence: Some((100, 500)), ..Device::with_will(id) }, Some(0));
-        let devices =
-            (0..512).map(|id| (Device { absence: None, ..Device::with_will(id) }, Some(0)));
-        world.populate(devices.chain((512..544).map(quick)), 50).await;
-        let holder = Arc::clone(&world.process(0).lifecycle.closer.wills);
-        world.order(0, "clients/172.16.0.0%2F23/kick").await.unwrap();
-        assert!(world.wait_until(2000, || holder.held() == 512).await);
-        while holder.filters().1.is_large() {
-            sleep_ms(1).await;
-        }
-        world.partition(0..1, 10).await;
-        assert!(world.settle(10_000).await);
-        world.order(0, "clients/172.16.2.0%2F27/kick").await.unwrap();
-        assert!(world.settle(10_000).await);
-        let brokers = world.brokers.lock();
-        assert_eq!(brokers.links.iter().filter(|link| link.will_at.is_some()).count(), 512);
-        assert_eq!(brokers.links.len(), 544 + 32);
-    });
-}
-
-#[test]
 fn a_silent_member_is_remembered_with_the_brokers_that_it_used() {
     Setup::new(43, 3, 3).run(|world| async move {
         populate(&world, Device::plain, &[0, 10], 1).await;

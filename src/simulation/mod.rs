@@ -4,13 +4,14 @@
 //! datagrams, probes and the sockets of holds are replaced at their seams. The workers' event loop and chitchat stay outside.
 //!
 //! Reading order: `threads` (time and its cost), `network`, `devices` and `brokers` (the surroundings), `worker` and `process` (an
-//! instance), `world` (what a test can do), `judge` (what was promised). Then the tests: `generated`, `jobs`, `limits`, `scale`.
+//! instance), `world` (what a test can do), `judge` (what was promised). Then the tests: `generated`, `holds`, `jobs`, `limits`, `scale`.
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test --lib simulation::generated` replays one seed. `scripts/sim.sh` runs everything in full size.
 
 mod brokers;
 mod devices;
 mod generated;
+mod holds;
 mod jobs;
 mod judge;
 mod limits;

@@ -235,16 +235,14 @@ impl Starting {
         Self { world: Arc::clone(world), threads, slot, pool_deps, link, active }
     }
 
-    /// `will_holders`: from the process that it replaces, if any.
-    async fn join(self, number: usize, will_holders: Option<Vec<SocketAddr>>) -> Process {
+    /// `members`: from the process that it replaces, if any.
+    async fn join(self, number: usize, members: Option<Vec<SocketAddr>>) -> Process {
         let config = self.active.borrow().config.clone();
         let cluster_tasks = Tasks::default().on(self.threads.control.clone());
         let joining =
             self.link.join(config.cluster.unwrap(), &config.instance.name, None, &cluster_tasks);
         let cluster = joining.await.unwrap();
-        if let Some(will_holders) = will_holders {
-            cluster_link::wait_for_members(&cluster, &will_holders).await;
-        }
+        cluster_link::wait_for_members(&cluster, members).await;
         let tier = Tier::new(self.link.orders.clone(), cluster.clone());
         let running = self.link.pools.now().current[0].clone();
         cluster_link::connect(&running, &tier);
@@ -409,13 +407,15 @@ impl Process {
         sleep_ms(10).await;
         drop(has_keys.await);
         self.lifecycle.stop_accepting.cancel();
+        self.upgrader.suspend_queries().await;
         self.bound.lock().take();
         starting
             .link
             .orders
             .restore(Vec::clone(&self.upgrader.link.orders.now().all), &LiftedOrders::default());
-        let will_holders = self.lifecycle.wills.responsive_holders();
-        let new = Arc::new(starting.join(number, Some(will_holders)).await);
+        let new = Arc::new(starting.join(number, Some(self.upgrader.members())).await);
+        // It starts its listeners and its admin API, and reports that it serves.
+        sleep_ms(20).await;
         self.cluster_tasks.end.cancel();
         let (old, successor) = (Arc::clone(self), Arc::clone(&new.worker));
         self.threads.control.spawn(async move {

@@ -94,7 +94,8 @@ fn steepest_stop(world: &World) -> f64 {
 
 /// Guarantee 4 gives way to load. Its misses are in the figures.
 fn assert_first_three_guarantees(mut verdict: Verdict) {
-    verdict.0.remove(&Finding::FalseWill);
+    let (false_wills, _) = verdict.0.remove(&Finding::FalseWill).unwrap_or_default();
+    println!("{false_wills} false wills were for clients that were back before their holder ended");
     assert!(verdict.broken().is_empty(), "{}", verdict.broken().join("\n"));
 }
 

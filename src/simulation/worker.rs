@@ -85,6 +85,9 @@ impl Worker {
         };
         let source = Ipv4Addr::from_bits(0xac10_0000 + u32::try_from(client.device).unwrap());
         let mut connection = self.listener.accept(SocketAddr::from((source, 40_000)), &connect);
+        if device.has_tls && self.world.setup.handshake > 0 {
+            sleep_ms(fastrand::u32(..=self.world.setup.handshake)).await;
+        }
         if self.pool.admit(source.into(), || None, sleep).await.is_err() {
             return connection.conclude(None, false);
         }
@@ -195,7 +198,6 @@ async fn close(relayed: Relayed, reason: CloseReason) {
     sleep(WILL_PROPAGATION).await;
     let Relayed { broker, slot, connection, client } = relayed;
     broker.hold();
-    let span = connection.hold_span();
-    ticket.hold(connection.into_held(broker, slot), span);
+    connection.hold(ticket, broker, slot);
     drop(client);
 }

@@ -36,6 +36,8 @@ pub(super) struct Setup {
     pub(super) delay: RangeInclusive<Ms>,
     pub(super) loss: f64,
     pub(super) broker_latency: Ms,
+    /// The longest time from the start of a connection with TLS to its CONNECT.
+    pub(super) handshake: Ms,
 }
 
 impl Setup {
@@ -53,6 +55,7 @@ impl Setup {
             delay: 1..=2,
             loss: 0.0,
             broker_latency: 2,
+            handshake: 0,
         }
     }
 
@@ -189,6 +192,12 @@ impl World {
         let device = self.brokers.lock().add_device(device);
         self.away.fetch_add(1, Relaxed);
         self.connect(device, instance);
+    }
+
+    /// A device that would stay away connects to this instance.
+    pub(super) fn call_back(self: &Arc<Self>, device: usize, instance: usize) {
+        self.away.fetch_add(1, Relaxed);
+        self.connect(device, Some(instance));
     }
 
     /// As with DNS round-robin, where a client that is refused tries the next address.

@@ -130,7 +130,7 @@ pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
         let own = Arc::clone(&wills);
         wills.tasks.spawn(async move {
             end_doubtful(&own, numbers, has_stalled, |keys| {
-                lookup::find_clients(own.cluster.load_full(), keys, due_at)
+                lookup::find_clients(&own.membership, keys, due_at)
             })
             .await;
             drop(place);

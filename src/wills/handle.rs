@@ -5,11 +5,10 @@ use super::held::{HeldConnection, HeldSocket};
 use super::lookup::{self, ClientLookup, ClientScan, LookupQueue};
 use super::members::HolderMessage;
 use super::sealed::ExportedWill;
-use super::{Settings, members};
+use super::{Membership, Settings, members};
 use crate::clock::now;
-use crate::cluster::Cluster;
 use crate::tasks::Tasks;
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -56,7 +55,8 @@ pub struct Wills {
     /// No client that comes back would find this process.
     is_unreachable: AtomicBool,
     pub(super) holders: ArcSwap<Vec<WillHolder>>,
-    pub(super) cluster: ArcSwapOption<Cluster>,
+    /// The way to the other members.
+    pub membership: Membership,
     pub(super) host: WillHost,
     pub(super) lookups: LookupQueue,
     /// Those of its thread.
@@ -212,7 +212,7 @@ impl Wills {
             has_holders: AtomicBool::new(false),
             is_unreachable: AtomicBool::new(false),
             holders: ArcSwap::default(),
-            cluster: ArcSwapOption::empty(),
+            membership: Membership::default(),
             host,
             lookups: LookupQueue(lookups),
             tasks,
@@ -231,11 +231,6 @@ impl Wills {
         self.settings.store(Arc::new(settings));
     }
 
-    /// From now on, holds are shared with the members of this cluster.
-    pub fn join(&self, cluster: Cluster) {
-        self.cluster.store(Some(Arc::new(cluster)));
-    }
-
     /// Applies what the other members report.
     pub fn apply_view(&self, view: &ClusterView) {
         let before = self.holders.load();
@@ -244,12 +239,6 @@ impl Wills {
             self.has_holders.store(!holders.is_empty(), Relaxed);
             self.holders.store(Arc::new(holders));
         }
-    }
-
-    /// The other members that hold wills and can be expected to reply.
-    pub fn responsive_holders(&self) -> Vec<SocketAddr> {
-        let holders = self.holders.load();
-        holders.iter().filter(|holder| holder.is_responsive).map(|holder| holder.addr).collect()
     }
 
     /// What this member reports: the filter of logins for earlier releases, and that of keys.
@@ -341,6 +330,27 @@ impl Wills {
         for holder in self.holders.load().iter().filter(|holder| holder.is_concerned(&comeback)) {
             // As in `report_to`.
             self.to_members.try_send((holder.addr, HolderMessage::Later(comeback, at))).ok();
+        }
+    }
+
+    /// Reports the topic of a connection that is being closed, if it has cancelled no will, because no last query will find it any more.
+    ///
+    /// This only ends a hold if the connection's first report was lost. A device that takes a new client id each time would then have two
+    /// holds. Its next connection cancels one of them, and the other will would follow it.
+    fn report_departure(&self, keys: ClientKeys, at: Instant) {
+        // A close may wait for its client for as long as a hold lasts afterwards.
+        let oldest_hold = 2 * self.settings.load().hold + lookup::PATIENCE;
+        let comeback = Comeback { keys, stage: ComebackStage::Accepted }.by_topic();
+        let Some(comeback) = comeback.filter(|_| now() < at + oldest_hold) else {
+            return;
+        };
+        for holder in self.holders.load().iter().filter(|holder| holder.is_concerned(&comeback)) {
+            if holder.is_responsive {
+                drop(self.report_to(holder, comeback, at));
+            } else {
+                // A holder that stalls finds it in its socket.
+                self.to_members.try_send((holder.addr, HolderMessage::Later(comeback, at))).ok();
+            }
         }
     }
 
@@ -520,6 +530,11 @@ impl HoldTicket {
             self.decided = Some(ending.unwrap_or(HoldEnding::Will));
         }
         self.decided.map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// See [`Wills::report_departure`].
+    pub fn report_departure(&self, keys: ClientKeys, connected_at: Instant) {
+        self.wills.report_departure(keys, connected_at);
     }
 
     /// The client has left: holds its broker's connection for `span`.

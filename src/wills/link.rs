@@ -59,7 +59,7 @@ impl SuccessorLink {
     /// Returns when the new process has ended. From then on, wills are held only if members can find this process.
     pub async fn run(self) {
         self.end.cancelled().await;
-        let cluster = self.wills.cluster.load_full();
+        let cluster = self.wills.membership.cluster();
         if cluster.is_none_or(|cluster| cluster.view().borrow().is_alone()) {
             self.wills.stop_holding();
         }

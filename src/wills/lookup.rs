@@ -1,14 +1,15 @@
 //! The last query before wills are published: whether a client is connected to another member. Both sides of it.
 
+use super::Membership;
 use super::request::{FoundClient, WANTS_CONNECTIONS, WillRequest, age_ms};
 use crate::clock::now;
-use crate::cluster::{Cluster, QueryPurpose};
+use crate::cluster::QueryPurpose;
 use crate::tasks::Tasks;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::members::view::{Member, MemberState};
+use tidegate_tier::members::view::{ClusterView, Member, MemberState};
 use tidegate_tier::wills::{ClientKeys, Tenant, WillKey};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, sleep_until, timeout};
@@ -26,47 +27,56 @@ pub(super) const WAITING_MAX: usize = 64;
 const FIRST_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// How long a will that is due waits for a member that is alive and does not reply.
-const PATIENCE: Duration = Duration::from_secs(6);
+pub(super) const PATIENCE: Duration = Duration::from_secs(6);
 
 /// The connections with these keys that other members have accepted since the given times. Lost members are asked, too: after a stall of this
 /// process, all seem lost. A member that is known to be alive is asked again, because a busy one may have the client.
 /// `due_at`: when the first of their wills was due.
 pub(super) async fn find_clients(
-    cluster: Option<Arc<Cluster>>,
+    membership: &Membership,
     clients: Vec<(WillKey, Instant)>,
     due_at: Instant,
 ) -> Vec<FoundClient> {
-    let Some(cluster) = cluster.filter(|_| !clients.is_empty()) else {
-        return Vec::new();
-    };
-    let addresses = |is_meant: fn(&Member) -> bool| -> Vec<SocketAddr> {
+    let (mut connected, mut replied) = (Vec::new(), Vec::new());
+    let (mut span, mut asked_from) = (FIRST_TIMEOUT, None);
+    while !clients.is_empty()
+        && let Some(cluster) = membership.ready_within(PATIENCE).await
+    {
+        cluster.introduced().await;
+        // After an upgrade, this process has another address, and the replies to the former one have gone to the new process.
+        let is_first = asked_from.replace(cluster.addr()) != Some(cluster.addr());
         let view = Arc::clone(&cluster.view().borrow());
-        view.members.iter().filter(|member| is_meant(member)).map(|member| member.addr).collect()
-    };
-    let mut silent = addresses(|member| member.state != MemberState::Gone);
-    let (mut connected, mut span) = (Vec::new(), FIRST_TIMEOUT);
-    loop {
+        let silent = members_to_ask(&view, &replied, is_first);
+        if silent.is_empty() {
+            break;
+        }
         let ends_at = now() + span;
         let aged = clients.iter().map(|(key, since)| (*key, age_ms(*since)));
         let request = WillRequest::Connected(aged.chain([WANTS_CONNECTIONS]).collect()).encode();
         if let Ok(mut replies) = cluster.inquire(QueryPurpose::Will, request, silent.clone(), span)
         {
             while let Ok(Some(reply)) = timeout(span, replies.recv()).await {
-                silent.retain(|addr| *addr != reply.from);
+                replied.push(reply.from);
                 let found = serde_json::from_str::<Vec<FoundClient>>(&reply.text);
                 connected.extend(found.into_iter().flatten().map(|found| (found, now())));
             }
         }
-        let able = addresses(can_reply);
-        silent.retain(|addr| able.contains(addr));
         span = (span * 2).min((due_at + PATIENCE).saturating_duration_since(ends_at));
-        if silent.is_empty() || span < FIRST_TIMEOUT {
+        if silent.iter().all(|addr| replied.contains(addr)) || span < FIRST_TIMEOUT {
             break;
         }
         // The query may have been refused at once.
         sleep_until(ends_at.into()).await;
     }
     connected.into_iter().map(|(found, at)| found.older_by(age_ms(at))).collect()
+}
+
+fn members_to_ask(view: &ClusterView, replied: &[SocketAddr], is_first: bool) -> Vec<SocketAddr> {
+    let is_meant = |member: &&Member| {
+        if is_first { member.state != MemberState::Gone } else { can_reply(member) }
+    };
+    let meant = view.members.iter().filter(is_meant).map(|member| member.addr);
+    meant.filter(|addr| !replied.contains(addr)).collect()
 }
 
 /// Releases that report no jobs do not know the query.

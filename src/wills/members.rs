@@ -3,7 +3,7 @@
 use super::Wills;
 use super::handle::{ComebackRequest, ComebackSource, QUEUED_MAX, RELEASE_TIMEOUT};
 use super::request::{AgedComeback, WillRequest, json};
-use crate::cluster::{Inquiry, QueryPurpose};
+use crate::cluster::{Cluster, Inquiry, QueryPurpose};
 use futures_util::future::Either;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::HashMap;
@@ -29,7 +29,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn publish_filters(wills: Arc<Wills>) {
     loop {
         wills.signals.for_members.notified().await;
-        if let Some(cluster) = wills.cluster.load_full() {
+        if let Some(cluster) = wills.membership.cluster() {
             tokio::select! {
                 biased;
                 () = cluster.notify_change() => {}
@@ -124,9 +124,11 @@ async fn send_again(
     mut reports: Vec<Report>,
 ) -> Vec<Report> {
     reports.retain(|(comeback, _)| holder.is_concerned(comeback));
-    while !reports.is_empty() {
+    while !reports.is_empty()
+        && let Some(cluster) = wills.membership.ready_within(RELEASE_TIMEOUT).await
+    {
         let rest = reports.len().saturating_sub(BATCH_MAX);
-        if query(&wills, &holder, &reports[rest..]).await.is_none() {
+        if query(&cluster, &holder, &reports[rest..]).await.is_none() {
             break;
         }
         reports.truncate(rest);
@@ -140,12 +142,14 @@ async fn send_batch(
     holder: WillHolder,
     mut requests: Vec<ComebackRequest>,
 ) -> Vec<Report> {
+    let patience = if holder.is_responsive { RELEASE_TIMEOUT } else { Duration::ZERO };
+    let cluster = wills.membership.ready_within(patience).await;
     requests.retain(|request| !request.is_outdated());
     let reports: Vec<_> = requests.iter().map(|request| (request.comeback, request.at)).collect();
-    if !holder.is_responsive || reports.is_empty() {
+    let Some(cluster) = cluster.filter(|_| holder.is_responsive && !reports.is_empty()) else {
         return reports;
-    }
-    let Some(recognitions) = query(&wills, &holder, &reports).await else {
+    };
+    let Some(recognitions) = query(&cluster, &holder, &reports).await else {
         return reports;
     };
     for (request, recognition) in requests.into_iter().zip(recognitions) {
@@ -156,7 +160,11 @@ async fn send_batch(
 }
 
 /// `None`: the holder did not reply in time. The reply of an earlier release is empty.
-async fn query(wills: &Wills, holder: &WillHolder, reports: &[Report]) -> Option<Vec<Recognition>> {
+async fn query(
+    cluster: &Cluster,
+    holder: &WillHolder,
+    reports: &[Report],
+) -> Option<Vec<Recognition>> {
     let requests = match &holder.filter {
         HolderFilter::Keys(_) => {
             let aged = reports.iter().map(|(comeback, at)| AgedComeback::new(*comeback, *at));
@@ -171,7 +179,6 @@ async fn query(wills: &Wills, holder: &WillHolder, reports: &[Report]) -> Option
             pools.iter().map(|(pool, _)| request(pool)).collect()
         }
     };
-    let cluster = wills.cluster.load_full()?;
     let send = |request: &WillRequest| {
         cluster
             .inquire(QueryPurpose::Will, request.encode(), vec![holder.addr], RELEASE_TIMEOUT)

@@ -8,8 +8,8 @@
 //! it, and its lock is never held over a system call.
 //!
 //! Reading order: `handle` (the table), `held` (one connection), `expiry` (wills of clients that stay away), `members` (holds on other
-//! members), `lookup` (clients on other members), `request` (what is sent to them), `link` (holds in the old process of an upgrade),
-//! `sealed` (the same with an earlier release), `settings`, `collector`.
+//! members), `lookup` (clients on other members), `request` (what is sent to them), `membership` (by which cluster), `link` (holds in the
+//! old process of an upgrade), `sealed` (the same with an earlier release), `settings`, `collector`.
 
 mod collector;
 mod expiry;
@@ -18,6 +18,7 @@ mod held;
 mod link;
 mod lookup;
 mod members;
+mod membership;
 mod request;
 mod sealed;
 mod settings;
@@ -28,6 +29,7 @@ pub use held::{
     BoxedPermit, BrokerTransport, HeldConnection, HeldSocket, LostMessages, SocketReader,
 };
 pub use link::{LinkSocket, SuccessorLink};
+pub use membership::Membership;
 pub use sealed::{ExportedWill, SealedWill};
 pub use settings::{HoldException, Settings};
 pub use tidegate_tier::wills::sessions::SessionsAway;

@@ -93,9 +93,9 @@ pub(crate) struct InheritedState {
     /// The other members in the tier's name. `None`: the old process does not know them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name_members: Option<Vec<InheritedMember>>,
-    /// The other members that hold wills.
+    /// The other members that count.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) will_holders: Vec<SocketAddr>,
+    pub(crate) members: Vec<SocketAddr>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -27,7 +27,7 @@ const KEYS_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct InheritedTier {
     pub(crate) orders: Vec<Order>,
-    pub(crate) will_holders: Vec<SocketAddr>,
+    pub(crate) members: Vec<SocketAddr>,
 }
 
 /// Makes the old process stop accepting when this one is ready, and applies its state.
@@ -72,8 +72,8 @@ pub(crate) async fn take_over(
             running.pool.events().try_send(ejected).ok();
         }
     }
-    let (orders, will_holders) = (inherited_state.orders, inherited_state.will_holders);
-    Ok((Some(old_process), InheritedTier { orders, will_holders }))
+    let (orders, members) = (inherited_state.orders, inherited_state.members);
+    Ok((Some(old_process), InheritedTier { orders, members }))
 }
 
 fn pools_without_a_broker(pools: &PoolSet) -> Vec<String> {

@@ -24,6 +24,7 @@ use crate::running::tier::Tier;
 use crate::tasks::Tasks;
 use crate::wills::{SuccessorLink, Wills};
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,6 +119,7 @@ impl Upgrader {
         };
         listeners.pause();
         admin.handle.pause();
+        self.suspend_queries().await;
         let gossip = cluster.as_ref().and_then(|cluster| cluster.exchange_socket(None));
         let inherited_state = self.inherited_state();
         let serving = tokio::task::spawn_blocking(move || new_process.hand_over(inherited_state));
@@ -128,6 +130,7 @@ impl Upgrader {
                 if let Some(cluster) = &cluster {
                     cluster.exchange_socket(gossip);
                 }
+                self.link.wills.membership.resume();
                 listeners.resume();
                 admin.resume().await;
                 return Err(error);
@@ -182,6 +185,19 @@ impl Upgrader {
         Ok(outgoing)
     }
 
+    /// The addresses of the other members, which a new process contacts.
+    pub(crate) fn members(&self) -> Vec<SocketAddr> {
+        let view = self.cluster.as_ref().map(|cluster| Arc::clone(&cluster.view().borrow()));
+        view.iter().flat_map(|view| view.counting()).map(|member| member.addr).collect()
+    }
+
+    /// The new process is about to get the cluster's socket. Until this one has joined again, its queries about holds wait.
+    pub(crate) async fn suspend_queries(&self) {
+        self.link.wills.membership.suspend();
+        // The cluster's task runs on this thread. It sends the queries that are already in its queue.
+        tokio::task::yield_now().await;
+    }
+
     fn inherited_state(&self) -> InheritedState {
         let now = Instant::now().into_std();
         let mut ejected = Vec::new();
@@ -208,7 +224,7 @@ impl Upgrader {
             passes_wills: true,
             links_wills: true,
             name_members: self.link.pools.name().roster().export(now),
-            will_holders: self.link.wills.responsive_holders(),
+            members: self.members(),
         };
         // The history gets the bytes that are left in the message.
         let rest = serde_json::to_vec(&state).map_or(usize::MAX, |rest| rest.len());
@@ -278,6 +294,7 @@ impl Upgrader {
         let cluster = match self.link.join(settings, &name, None, tasks).await {
             Ok(cluster) => cluster,
             Err(error) => {
+                self.link.wills.membership.resume();
                 tracing::warn!(%error, "cannot report the remaining connections to the other members");
                 return None;
             }

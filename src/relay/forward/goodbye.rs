@@ -21,7 +21,7 @@ use crate::relay::admission::Admission;
 use crate::relay::connection::{Connection, ConnectionOrigin, Details};
 use crate::relay::identity::NameField;
 use crate::relay::worker_clock::WorkerClock;
-use crate::wills::{self, HeldConnection, HoldTicket, LostMessages, Wills};
+use crate::wills::{self, HeldConnection, HeldSocket, HoldTicket, LostMessages, Wills};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -151,6 +151,18 @@ impl Connection {
         let pool = &self.origin().pool;
         let client = client.filter(|_| reason != CloseReason::Drained || wills.admits(pool))?;
         wills.expect(pool, client, Some(self.accepted))
+    }
+
+    /// The client has left: passes its broker's connection to the holds.
+    pub(crate) fn hold(
+        &self,
+        ticket: HoldTicket,
+        held: HeldConnection<impl HeldSocket>,
+        span: Duration,
+    ) {
+        let keys = self.details().comeback_keys(self.origin());
+        ticket.report_departure(keys, self.accepted);
+        ticket.hold(held, span);
     }
 }
 
@@ -354,7 +366,7 @@ impl Relay {
         if goodbye == BrokerGoodbye::Hold
             && let Some(connection) = self.detach_broker(position, admitted)
         {
-            return ticket.hold(connection, span);
+            return self.guard.connection.hold(ticket, connection, span);
         }
         // Before the ticket lets the client's next CONNECT go on.
         let _best_effort = self.broker.poll_shutdown();

@@ -244,6 +244,9 @@ impl MemberProtocol {
                 self.table.missed(tag, now.at);
             }
         }
+        if self.table.review_introduction() {
+            self.stale = Staleness::Facts;
+        }
     }
 
     /// Handles a message from an old generation of a member. If both generations are alive, each gets the other's record; otherwise only

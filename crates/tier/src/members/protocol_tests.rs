@@ -5,6 +5,7 @@ use crate::endpoint::EndpointId;
 use crate::fixtures::{endpoint, facts, order};
 use crate::members::claims::Claim;
 use crate::members::protocol::*;
+use crate::members::timing::DEAD_AFTER;
 use crate::members::view::{Member, MemberState};
 use crate::orders::{EndpointOverride, OrderEntry};
 
@@ -138,6 +139,30 @@ fn a_new_member_learns_all_members_and_their_counts_from_one_contact() {
     assert_eq!(tier.members_of(2), [alive("a", 5), alive("b", 0)]);
     tier.advance(2 * HEARTBEAT_INTERVAL);
     assert_eq!(tier.members_of(0), [alive("b", 0), alive("c", 0)]);
+}
+
+#[test]
+fn a_new_member_is_introduced_when_all_that_are_named_have_sent_their_records() {
+    for (cut, is_introduced) in [(vec![], true), (vec![(0, 2)], false), (vec![(2, 0)], false)] {
+        let mut tier = TestTier::new(&["a", "b"]);
+        tier.advance(DEAD_AFTER);
+        tier.add_instance("c", 3);
+        tier.cut = cut;
+        tier.instances[2].contact(addr(1), tier.now.at);
+        tier.deliver();
+        assert_eq!(tier.instances[2].view().is_introduced, is_introduced, "{:?}", tier.cut);
+        // Without a heartbeat's time, a knows that c wants its news.
+        assert_eq!(tier.members_of(0).len(), if tier.cut == [(2, 0)] { 1 } else { 2 });
+        tier.advance(2 * DEAD_AFTER);
+        assert!(tier.instances[2].view().is_introduced);
+    }
+}
+
+#[test]
+fn members_that_start_together_do_not_introduce_each_other() {
+    let tier = TestTier::new(&["a", "b"]);
+    assert_eq!(tier.members_of(0), [alive("b", 0)]);
+    assert!(!tier.instances[0].view().is_introduced);
 }
 
 #[test]

@@ -174,6 +174,8 @@ pub struct ClusterView {
     pub members: Vec<Member>,
     /// Since when no other member counts, so that this instance serves alone.
     pub alone_since: Option<Instant>,
+    /// Since its start, this instance has got the record of every member that the others name, or has given that up.
+    pub is_introduced: bool,
     /// How far the others' wall clocks are ahead of this instance's, the median, milliseconds.
     pub clock_skew_ms: i64,
     /// Address of another live instance with this one's name.
@@ -192,6 +194,7 @@ impl ClusterView {
             own_generation: 0,
             members: Vec::new(),
             alone_since: Some(since),
+            is_introduced: false,
             clock_skew_ms: 0,
             duplicate: None,
             differing: Arc::default(),

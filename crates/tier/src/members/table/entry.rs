@@ -213,6 +213,19 @@ impl MemberEntry {
         found.ok().map(|at| self.silences[at].1)
     }
 
+    /// Whether it has sent its complete record here. From then on it also sends its news.
+    pub(super) const fn has_sent_record(&self) -> bool {
+        self.received_us > 0
+    }
+
+    /// The members that it receives, by its last heartbeat. `None`: it has sent none, or has just started itself and may know none of them.
+    pub(super) fn received_members(&self) -> Option<impl Iterator<Item = MemberTag>> {
+        let has_list = self.silences_reported_at.is_some()
+            && Duration::from_micros(self.sent_us) >= DOUBTED_AFTER;
+        let recent = self.silences.iter().filter(|(_, silence)| silence.is_below(DOUBTED_AFTER));
+        has_list.then(|| recent.map(|(tag, _)| *tag))
+    }
+
     pub(super) fn store_heartbeat(&mut self, heartbeat: Heartbeat, now: Instant) {
         self.silences = heartbeat.silences;
         self.silences_reported_at = Some(now);

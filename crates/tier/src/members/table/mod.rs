@@ -4,6 +4,9 @@
 //! The newest generation wins, then the newest version, in whatever order messages arrive. Two generations of one id are never added up:
 //! the first message of a newer one removes the older one. A member is alive as long as it is received, here or by most of the others
 //! ([`liveness`]). After its goodbye it stays gone and never becomes lost.
+//!
+//! An empty table does not show that there are no members. So a new one is only *introduced* when it has the record of every member that
+//! another one names, and it asks for those at once.
 
 mod entry;
 #[cfg(test)]
@@ -18,7 +21,7 @@ use crate::members::timing::{
 use crate::members::view::{ClusterView, MemberState, Staleness};
 use entry::MemberEntry;
 pub use entry::{GONE_KEPT, LOST_KEPT};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -79,6 +82,7 @@ pub struct MemberTable {
     outgoing: Vec<Outgoing>,
     /// Unknown members about which others were queried.
     queried: Vec<(MemberTag, Instant)>,
+    is_introduced: bool,
 }
 
 impl MemberTable {
@@ -94,6 +98,7 @@ impl MemberTable {
             tried_at: None,
             outgoing: Vec::new(),
             queried: Vec::new(),
+            is_introduced: false,
         }
     }
 
@@ -110,6 +115,7 @@ impl MemberTable {
         }
         let directly = origin == UpdateOrigin::Itself;
         let mut news = Staleness::No;
+        let mut is_new = false;
         let id: Arc<str> = Arc::from(update.id.as_str());
         match self.members.get(&id) {
             Some(_) if self.is_outdated(&update) => return ApplyOutcome::Outdated,
@@ -125,6 +131,7 @@ impl MemberTable {
                 }
                 let entry = MemberEntry::new(&update, self.epoch, now);
                 self.members.insert(Arc::clone(&id), entry);
+                is_new = true;
                 news = Staleness::Facts;
             }
         }
@@ -140,8 +147,43 @@ impl MemberTable {
         {
             news = Staleness::Facts;
         }
+        if is_new && !self.is_introduced {
+            self.greet(&id, origin, now);
+        }
         self.update_alone_since(now);
         ApplyOutcome::Merged(news)
+    }
+
+    /// Makes a new member send its record and its news here now. Heartbeats would lead to that within half a second.
+    fn greet(&mut self, id: &str, origin: UpdateOrigin, now: Instant) {
+        let Some(entry) = self.members.get_mut(id).filter(|entry| !entry.has_sent_record()) else {
+            return;
+        };
+        if origin == UpdateOrigin::Another {
+            self.outgoing.push(Outgoing::Heartbeat(entry.addr));
+        }
+        if entry.may_query(now, RECORD_QUERY_INTERVAL) {
+            self.outgoing.push(Outgoing::Query(entry.addr, MemberQuery::Record(entry.tag)));
+        }
+    }
+
+    /// Ends the introduction if all members are known. `true` if that changes the view. Call it after [`Self::missed`].
+    pub fn review_introduction(&mut self) -> bool {
+        let is_over = !self.is_introduced && self.has_met_all();
+        self.is_introduced |= is_over;
+        is_over
+    }
+
+    /// Whether a member has named the others, and all have sent their records.
+    fn has_met_all(&self) -> bool {
+        let counting = || self.members.values().filter(|entry| entry.counts());
+        if !counting().all(MemberEntry::has_sent_record) {
+            return false;
+        }
+        let known: BTreeSet<_> = self.members.values().map(|entry| entry.tag).collect();
+        let mut lists = counting().filter_map(MemberEntry::received_members).peekable();
+        lists.peek().is_some()
+            && lists.flatten().all(|tag| tag == self.own_tag || known.contains(&tag))
     }
 
     /// Requests what is missing here, and answers a sender that does not receive us. `true` if the view has changed.
@@ -279,7 +321,9 @@ impl MemberTable {
     pub fn expire(&mut self, now: Instant) -> bool {
         let stalled_for = liveness::stalled_for(now.saturating_duration_since(self.checked_at));
         self.checked_at = now;
-        let mut changed = false;
+        // Nobody waits for the introduction any longer.
+        let mut changed =
+            now >= self.epoch + DEAD_AFTER && !std::mem::replace(&mut self.is_introduced, true);
         if !stalled_for.is_zero() {
             for entry in self.members.values_mut() {
                 entry.direct_at = now.min(entry.direct_at + stalled_for);
@@ -455,6 +499,7 @@ impl MemberTable {
             own_generation,
             members,
             alone_since: self.alone_since,
+            is_introduced: self.is_introduced,
             clock_skew_ms: self.clock_skew_ms(),
             duplicate: None,
             differing: Arc::default(),

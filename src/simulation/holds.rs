@@ -1,0 +1,99 @@
+//! Tests: holds whose clients come back at a bad moment, which few generated runs meet.
+
+use super::brokers::Link;
+use super::devices::{Change, Device};
+use super::threads::{now_ms, sleep_ms};
+use super::world::{Setup, World};
+use std::sync::Arc;
+
+const KICK_ALL: &str = "clients/172.16.0.0%2F12/kick";
+
+fn wills(world: &World) -> usize {
+    world.brokers.lock().links.iter().filter(|link| link.will_at.is_some()).count()
+}
+
+/// The last instance closes 500 clients a second, which come back to all. Returns in the middle of that.
+async fn keep_clients_coming_back(world: &Arc<World>) {
+    let holder = world.setup.instances - 1;
+    let device = |id| (Device { absence: Some((0, 100)), ..Device::with_will(id) }, Some(holder));
+    world.populate((0..500).map(device), 50).await;
+    world.order(holder, KICK_ALL).await.unwrap();
+    sleep_ms(500).await;
+}
+
+#[test]
+fn an_instance_that_starts_knows_the_holds_before_its_first_client() {
+    for seed in 0..3 {
+        Setup { delay: 1..=10, ..Setup::new(seed, 4, 2) }.run(move |world| async move {
+            world.stop(0).await;
+            keep_clients_coming_back(&world).await;
+            world.start(0).await;
+            assert!(world.settle(10_000).await);
+            assert!(world.counts()[0].iter().sum::<u32>() > 10, "seed {seed}");
+            assert_eq!(wills(&world), 0, "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn a_client_whose_handshake_spans_an_upgrade_ends_its_hold() {
+    for seed in 0..3 {
+        Setup { handshake: 100, ..Setup::new(seed, 3, 2) }.run(move |world| async move {
+            keep_clients_coming_back(&world).await;
+            world.upgrade(0).await;
+            let upgraded_at = now_ms();
+            sleep_ms(2000).await;
+            let is_late = |link: &Link| link.process == 0 && link.accepted_at > upgraded_at;
+            assert!(world.brokers.lock().links.iter().any(is_late), "seed {seed}");
+            assert_eq!(wills(&world), 0, "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn no_will_follows_a_device_that_is_closed_again_after_its_return_went_unreported() {
+    // The holder wakes before the second close or after it, and the device ends up on any instance.
+    for (stall, last) in [(2000, 0), (2000, 1), (2000, 2), (4500, 0), (4500, 1), (4500, 2)] {
+        let settings = "goodbye.hold = '10s'".to_owned();
+        Setup { settings, ..Setup::new(1, 3, 2) }.run(move |world| async move {
+            let device = Device { change: Change::ClientId, absence: None, ..Device::with_will(0) };
+            world.populate([(device, Some(0))], 1).await;
+            world.order(0, KICK_ALL).await.unwrap();
+            sleep_ms(1000).await;
+            world.stall(0, stall);
+            sleep_ms(1500).await;
+            world.call_back(0, 1);
+            sleep_ms(1500).await;
+            world.order(1, KICK_ALL).await.unwrap();
+            sleep_ms(1500).await;
+            world.call_back(0, last);
+            assert!(world.settle(20_000).await);
+            let closed = world.closed();
+            assert_eq!((closed, wills(&world)), (2, 0), "{stall} ms, instance {last}");
+        });
+    }
+}
+
+#[test]
+fn a_member_that_has_missed_the_end_of_many_holds_finds_the_next_few() {
+    let settings = "goodbye.hold = '3s'".to_owned();
+    Setup { settings, ..Setup::new(1, 2, 2) }.run(|world| async move {
+        let quick = |id| (Device { absence: Some((100, 500)), ..Device::with_will(id) }, Some(0));
+        let devices =
+            (0..512).map(|id| (Device { absence: None, ..Device::with_will(id) }, Some(0)));
+        world.populate(devices.chain((512..544).map(quick)), 50).await;
+        let holder = Arc::clone(&world.process(0).lifecycle.closer.wills);
+        world.order(0, "clients/172.16.0.0%2F23/kick").await.unwrap();
+        assert!(world.wait_until(2000, || holder.held() == 512).await);
+        while holder.filters().1.is_large() {
+            sleep_ms(1).await;
+        }
+        world.partition(0..1, 10).await;
+        assert!(world.settle(10_000).await);
+        world.order(0, "clients/172.16.2.0%2F27/kick").await.unwrap();
+        assert!(world.settle(10_000).await);
+        let brokers = world.brokers.lock();
+        assert_eq!(brokers.links.iter().filter(|link| link.will_at.is_some()).count(), 512);
+        assert_eq!(brokers.links.len(), 544 + 32);
+    });
+}

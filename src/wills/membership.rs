@@ -1,0 +1,46 @@
+//! The cluster in which the holds query other members. In an upgrade, the old process gives its socket away and joins again a moment later.
+//! Queries wait for that, because without a socket they would go unanswered, as if no member had anything to say.
+
+use crate::cluster::Cluster;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Membership(watch::Sender<MembershipState>);
+
+#[derive(Debug, Default)]
+struct MembershipState {
+    cluster: Option<Cluster>,
+    is_suspended: bool,
+}
+
+impl Membership {
+    /// From now on, holds are shared with the members of this cluster.
+    pub fn join(&self, cluster: Cluster) {
+        self.0.send_replace(MembershipState { cluster: Some(cluster), is_suspended: false });
+    }
+
+    /// Queries wait until [`Self::join`] or [`Self::resume`].
+    pub fn suspend(&self) {
+        self.0.send_modify(|state| state.is_suspended = state.cluster.is_some());
+    }
+
+    /// The hand-over has failed, or the attempt to join again.
+    pub fn resume(&self) {
+        self.0.send_modify(|state| state.is_suspended = false);
+    }
+
+    /// The cluster that was joined last.
+    pub(super) fn cluster(&self) -> Option<Cluster> {
+        self.0.borrow().cluster.clone()
+    }
+
+    /// The cluster for a query. `None`: there is none, or none within this time.
+    pub(super) async fn ready_within(&self, patience: Duration) -> Option<Cluster> {
+        let mut state = self.0.subscribe();
+        let ready = timeout(patience, state.wait_for(|state| !state.is_suspended)).await;
+        ready.ok()?.ok()?.cluster.clone()
+    }
+}
