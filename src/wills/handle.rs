@@ -532,7 +532,7 @@ impl HoldTicket {
         self.decided.map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// See [`Wills::report_departure`].
+    /// Tells other members that this connection ends. `keys`: those of the holds that it may still end.
     pub fn report_departure(&self, keys: ClientKeys, connected_at: Instant) {
         self.wills.report_departure(keys, connected_at);
     }

@@ -48,9 +48,11 @@ fn heartbeat_of(id: &str, received: &[&str]) -> MemberUpdate {
     }
 }
 
+/// Of a member that has been running for a while.
 fn table() -> (MemberTable, Instant) {
     let now = Instant::now();
-    (MemberTable::new("me".into(), now), now + Duration::from_secs(100))
+    let table = MemberTable { is_introduced: true, ..MemberTable::new("me".into(), now) };
+    (table, now + Duration::from_secs(100))
 }
 
 fn total(table: &MemberTable) -> u64 {
