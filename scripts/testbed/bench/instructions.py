@@ -96,7 +96,8 @@ DIFFERENCES = {
 # Functions that are measured individually, including their callees.
 PICK = "Pool::try_pick"
 RECORD = ("members::codec::decode", "MemberProtocol::receive_update")
-BROKERS, CHANGES = 100, 150
+# So many changes that the complete records at the start hardly count.
+BROKERS, CHANGES = 100, 600
 
 
 class Acknowledger:
