@@ -43,6 +43,10 @@ def released():
     return os.path.realpath(os.environ["RELEASED"], strict=True)
 
 
+async def is_before_8d595452(released):
+    return "--all" not in (await call(released, "reload", "--help")).stdout
+
+
 async def picture(member):
     """Returns what all members have to report alike."""
     members, pools, drains, bans = [(await member.query(name))[name] for name in ("members", "pools", "drains", "bans")]
@@ -94,7 +98,7 @@ async def test_a_mixed_tier_agrees_after_each_restart(bed, released, spread_max)
         assert not re.search("cannot be a member|panicked", member.log.read_text())
 
 
-async def test_reload_all_names_a_member_that_is_too_old_and_goes_on(bed, released):
+async def test_reload_all_reloads_the_other_release_or_names_it_as_too_old_and_goes_on(bed, released):
     tier = await bed.tier(CONFIG)
     tier[1].process.send_signal(signal.SIGTERM)
     await tier[1].process.ended()
@@ -103,8 +107,9 @@ async def test_reload_all_names_a_member_that_is_too_old_and_goes_on(bed, releas
 
     result = await call(*tier[0].command_line("reload", "--all"))
 
-    assert (result.returncode, result.stderr) == (1, "tidegate: too old: lb-1\n"), result.stdout
-    assert [await member.metric("reloads_total", result="taken") for member in tier] == [1, 0, 1]
+    expected = (1, "tidegate: too old: lb-1\n", [1, 0, 1]) if await is_before_8d595452(released) else (0, "", [1, 1, 1])
+    reloads = [await member.metric("reloads_total", result="taken") for member in tier]
+    assert (result.returncode, result.stderr, reloads) == expected, result.stdout
 
 
 INSTANCES = 3
@@ -181,6 +186,8 @@ async def test_a_mixed_tier_keeps_held_wills_through_takeovers(bed, released, di
     """The brokers share no sessions. So a will that is not cancelled is published, wherever its client returns."""
     site = Site(0, Tidegate, Layout(INSTANCES, (1, 1, 1), hold_s=HOLD_S), bed.folder)
     site.tier.binary = released
+    # Those releases pass on no subscriptions, so a successor cannot hold their connections.
+    cannot_hold = direction == "upgrade" and await is_before_8d595452(released)
     async with site.running():
         site.tier.binary = binary()
         if direction == "rollback":
@@ -192,8 +199,7 @@ async def test_a_mixed_tier_keeps_held_wills_through_takeovers(bed, released, di
         for instance in range(INSTANCES):
             print(f"\n{direction} of lb-{instance}")
             for group, clients in (await take_over(site, instance)).items():
-                # The first release passes on no subscriptions, so its successor cannot hold these connections.
-                assert_fate(site.ledger, group, clients, gets_plain_close=group == TAKEN_OVER and direction == "upgrade")
+                assert_fate(site.ledger, group, clients, gets_plain_close=group == TAKEN_OVER and cannot_hold)
             for client in site.clients:
                 if client.broker is not None:
                     client.leave(is_orderly=True)
