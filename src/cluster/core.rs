@@ -177,6 +177,7 @@ impl Core {
     fn handle_command(&mut self, command: ClusterCommand) {
         match command {
             ClusterCommand::AnnounceLeaving => self.protocol.set_phase(MemberPhase::Leaving, now()),
+            ClusterCommand::Resume => self.protocol.resume(now()),
             ClusterCommand::Contact(addrs) => {
                 for addr in addrs {
                     self.protocol.contact(addr, now());

@@ -275,9 +275,16 @@ impl Cluster {
         self.inner.transport.socket.load_full()
     }
 
-    /// Without a socket, nothing is sent and received, because a new process does so. Returns the one before, to continue if that has failed.
-    pub fn exchange_socket(&self, socket: Option<Arc<UdpSocket>>) -> Option<Arc<UdpSocket>> {
-        self.inner.transport.socket.swap(socket)
+    /// Without a socket, nothing is sent and received, because a new process does so. Returns it, for [`Self::resume`].
+    pub fn release_socket(&self) -> Option<Arc<UdpSocket>> {
+        self.inner.transport.socket.swap(None)
+    }
+
+    /// The new process has failed, so this one is the member again.
+    pub fn resume(&self, socket: Option<Arc<UdpSocket>>) {
+        self.inner.transport.socket.store(socket);
+        // If the queue is full, the name is taken back within a minute.
+        self.inner.commands.try_send(ClusterCommand::Resume).ok();
     }
 
     /// Publishes that this instance takes no new connections. Those it has are still counted.

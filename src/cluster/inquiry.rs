@@ -143,6 +143,8 @@ impl Inquiries {
 pub(super) enum ClusterCommand {
     /// This instance is shutting down and still has connections.
     AnnounceLeaving,
+    /// The socket is back from a new process that has failed.
+    Resume,
     /// Members are at these addresses.
     Contact(Vec<SocketAddr>),
     /// Query these members, which have this time to reply.

@@ -120,7 +120,7 @@ impl Upgrader {
         listeners.pause();
         admin.handle.pause();
         self.suspend_queries().await;
-        let gossip = cluster.as_ref().and_then(|cluster| cluster.exchange_socket(None));
+        let gossip = cluster.as_ref().and_then(Cluster::release_socket);
         let inherited_state = self.inherited_state();
         let serving = tokio::task::spawn_blocking(move || new_process.hand_over(inherited_state));
         let served = serving.await.unwrap_or_else(|error| Err(io::Error::other(error)));
@@ -128,7 +128,7 @@ impl Upgrader {
             Ok(new_process) => new_process,
             Err(error) => {
                 if let Some(cluster) = &cluster {
-                    cluster.exchange_socket(gossip);
+                    cluster.resume(gossip);
                 }
                 self.link.wills.membership.resume();
                 listeners.resume();

@@ -95,6 +95,11 @@ impl NameConflicts {
         NameConflict::Verify(other.addr)
     }
 
+    /// A new process has had this instance's name for a moment, and has failed. Its generation has to be exceeded, however often that happens.
+    pub const fn expect_later_start(&mut self) {
+        self.raised_at = None;
+    }
+
     /// Applies the passing of time.
     pub fn tick(&mut self, now: Instant) -> NameConflict {
         let over = |since: Instant, span| now.saturating_duration_since(since) >= span;
@@ -224,6 +229,16 @@ mod tests {
             NameConflict::Duplicate(other)
         );
         assert_eq!(conflicts.receive(start(10, 1), other, false, again), NameConflict::None);
+    }
+
+    #[test]
+    fn the_name_is_taken_back_after_each_failed_upgrade() {
+        let (now, mut conflicts) = (Instant::now(), NameConflicts::default());
+        for failed in [10, 20, 30] {
+            conflicts.expect_later_start();
+            let conflict = conflicts.receive(start(failed - 9, 1), start(failed, 1), false, now);
+            assert_eq!(conflict, NameConflict::RestartWithGeneration(failed));
+        }
     }
 
     #[test]

@@ -177,6 +177,12 @@ impl MemberProtocol {
         self.schedule.change_all(now);
     }
 
+    /// A new process has failed to take over. The members may have its record in place of this one's.
+    pub fn resume(&mut self, now: Instant) {
+        self.name_conflicts.expect_later_start();
+        self.next_heartbeat_at = now;
+    }
+
     /// This instance has a new address.
     pub fn move_to(&mut self, addr: SocketAddr, now: Instant) {
         self.own_record.set_addr(addr);
