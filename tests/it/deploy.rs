@@ -1,9 +1,9 @@
 //! What `deploy/` assumes about the program: names of metrics, and messages to the service manager.
 
+use crate::running::install_program;
 use crate::support::certs::Folder;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -241,9 +241,9 @@ fn a_package_says_what_to_do_when_the_running_version_stays() {
     std::fs::create_dir_all(folder.path().join("tidegate")).unwrap();
     // Only `systemctl reload` fails.
     for (name, body) in [("systemctl", "[ \"$1\" != reload ]"), ("getent", "true")] {
-        let program = bin.join(name);
-        std::fs::write(&program, format!("#!/bin/sh\n{body}\n")).unwrap();
-        std::fs::set_permissions(program, std::fs::Permissions::from_mode(0o755)).unwrap();
+        let text = folder.path().join(name);
+        std::fs::write(&text, format!("#!/bin/sh\n{body}\n")).unwrap();
+        install_program(&text, &bin.join(name));
     }
     let script =
         read("deploy/debian/postinst").replace("/run/", &format!("{}/", folder.path().display()));

@@ -10,6 +10,12 @@ use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_tidegate");
 
+/// Copies a program in another process. If this one had it open for writing, so would any child that another test starts meanwhile, and the
+/// program could not be executed ("text file busy").
+pub(crate) fn install_program(from: &Path, to: &Path) {
+    assert!(Command::new("install").args([from, to]).status().unwrap().success());
+}
+
 pub(crate) struct RunningBinary {
     child: Child,
     log: PathBuf,

@@ -1,5 +1,6 @@
 //! An instance under a fake systemd: notifications, stored sockets, and `systemctl reload`.
 
+use crate::running::install_program;
 use crate::support::certs::Folder;
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
@@ -268,7 +269,7 @@ async fn a_reload_by_systemd_fails_when_it_is_refused_and_brings_a_new_program()
 
     // Another file with the same release.
     let program = systemd.folder.path().join("tidegate");
-    std::fs::copy(BINARY, &program).unwrap();
+    install_program(BINARY.as_ref(), &program);
     let (status, output) = systemd.reload(&program);
     assert_eq!(status.code(), Some(1), "{output}");
     assert!(output.contains("polcy") && output.contains("keeps running"), "{output}");
