@@ -75,6 +75,26 @@ fn no_will_follows_a_device_that_is_closed_again_after_its_return_went_unreporte
 }
 
 #[test]
+fn a_will_waits_for_a_member_that_has_the_client_and_is_lost_in_a_stall() {
+    let settings = "goodbye.hold = '6s'".to_owned();
+    Setup { settings, ..Setup::new(1, 3, 2) }.run(|world| async move {
+        let device = Device { change: Change::ClientId, absence: None, ..Device::with_will(0) };
+        world.populate([(device, Some(0))], 1).await;
+        world.order(0, KICK_ALL).await.unwrap();
+        sleep_ms(1000).await;
+        // The holder gets no report of the return.
+        world.stall(0, 2000);
+        sleep_ms(1500).await;
+        world.call_back(0, 1);
+        sleep_ms(2500).await;
+        world.stall(1, 4000);
+        sleep_ms(4000).await;
+        assert!(world.settle(20_000).await);
+        assert_eq!((world.closed(), wills(&world)), (1, 0));
+    });
+}
+
+#[test]
 fn a_member_that_has_missed_the_end_of_many_holds_finds_the_next_few() {
     let settings = "goodbye.hold = '3s'".to_owned();
     Setup { settings, ..Setup::new(1, 2, 2) }.run(|world| async move {

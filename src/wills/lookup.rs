@@ -26,11 +26,11 @@ pub(super) const WAITING_MAX: usize = 64;
 /// How long the first query waits for replies. Each further one waits twice as long.
 const FIRST_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// How long a will that is due waits for a member that is alive and does not reply.
+/// How long a will that is due waits for a member that does not reply.
 pub(super) const PATIENCE: Duration = Duration::from_secs(6);
 
 /// The connections with these keys that other members have accepted since the given times. Lost members are asked, too: after a stall of this
-/// process, all seem lost. A member that is known to be alive is asked again, because a busy one may have the client.
+/// process, all seem lost. A member that is alive or was just lost is asked again, because it may have the client.
 /// `due_at`: when the first of their wills was due.
 pub(super) async fn find_clients(
     membership: &Membership,
@@ -79,11 +79,14 @@ fn members_to_ask(view: &ClusterView, replied: &[SocketAddr], is_first: bool) ->
     meant.filter(|addr| !replied.contains(addr)).collect()
 }
 
-/// Releases that report no jobs do not know the query.
 fn can_reply(member: &Member) -> bool {
-    matches!(member.state, MemberState::Alive | MemberState::Leaving)
-        && !member.is_deaf
-        && member.jobs().is_some()
+    match member.state {
+        // Releases that report no jobs do not know the query.
+        MemberState::Alive | MemberState::Leaving => !member.is_deaf && member.jobs().is_some(),
+        // It may only stall, and still have its clients.
+        MemberState::Lost => now() < member.since + PATIENCE,
+        MemberState::Indirect | MemberState::Gone => false,
+    }
 }
 
 pub(super) type ClientScan = dyn Fn(&mut dyn FnMut(ClientKeys, Duration)) + Send + Sync;
