@@ -48,6 +48,8 @@ fn describe(before: &Target, now: &Target) -> String {
 #[derive(Clone, Debug, Default)]
 pub struct PublishedEndpoints {
     targets: Vec<Target>,
+    /// Until then, the pool may have the endpoints from before a reload.
+    is_sent: bool,
 }
 
 impl PublishedEndpoints {
@@ -75,12 +77,13 @@ impl PublishedEndpoints {
         let removed = missing_from(&targets, &self.targets);
         let changed = changed(&self.targets, &targets);
         self.targets.clone_from(&targets);
+        self.is_sent = true;
         EndpointsChange { targets, added, removed, changed, dropped: 0 }
     }
 
-    /// Removes all endpoints, after an answer that the service is not available. `None`: there were none.
+    /// Removes all endpoints, after an answer that the service is not available. `None`: the pool knows that.
     pub fn withdraw(&mut self) -> Option<EndpointsChange> {
-        (!self.targets.is_empty()).then(|| self.set(Vec::new()))
+        (!self.is_sent || !self.targets.is_empty()).then(|| self.set(Vec::new()))
     }
 
     /// Number of endpoints in the list.
@@ -154,6 +157,13 @@ mod tests {
         let weights = (target("10.0.0.1:1", 0, 9), target("10.0.0.1:1", 0, 8));
         assert_eq!(change.changed, [weights], "and is told as one");
         assert_eq!(change.describe_changed(), ["10.0.0.1:1 weight 9 -> 8"]);
+    }
+
+    #[test]
+    fn a_withdrawal_is_published_once_also_as_the_first_answer() {
+        let mut published = PublishedEndpoints::default();
+        assert_eq!(published.withdraw().map(|change| change.targets), Some(Vec::new()));
+        assert_eq!(published.withdraw(), None);
     }
 
     #[test]
