@@ -38,14 +38,14 @@ impl EventStream {
         loop {
             ready!(self.poll_timer.as_mut().poll(context));
             let now = Instant::now();
+            if now >= self.until {
+                return Poll::Ready(None);
+            }
             self.poll_timer.as_mut().reset(now + POLL_INTERVAL);
             let events = self.backend.events(self.last, usize::MAX);
             if let Some(latest) = events.last() {
                 self.last = latest.number;
                 return Poll::Ready(Some(encode_events(&events).into()));
-            }
-            if now >= self.until {
-                return Poll::Ready(None);
             }
         }
     }

@@ -345,3 +345,14 @@ fn the_client_reports_a_response_that_is_not_http() {
     assert!(matches!(error, ClientError::Exchange { .. }), "{error:?}");
     broker.join().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_of_events_ends_after_45_s_although_events_are_waiting() {
+    use http_body_util::BodyExt as _;
+    let server = start_server(None, |_| {});
+    for (age_s, has_ended) in [(44, false), (45, true)] {
+        let mut stream = body::EventStream::new(Arc::<FakeBackend>::clone(&server.backend), 0);
+        tokio::time::advance(Duration::from_secs(age_s)).await;
+        assert_eq!(stream.frame().await.is_none(), has_ended, "{age_s}");
+    }
+}
