@@ -368,7 +368,8 @@ pub(super) fn dns(table: &ConfigTable<'_>) -> DnsSettings {
         table.mistake("ttl_ceiling", message);
     }
     if settings.retry > settings.ttl_ceiling {
-        let message = "longer than ttl_ceiling, which limits the later waits; the first retry still comes after this time";
+        let message =
+            "longer than ttl_ceiling, which limits every wait; a retry comes after ttl_ceiling";
         table.warning("retry", message);
     }
     settings
