@@ -37,12 +37,19 @@ pub(crate) async fn feed_watchdog(closer: &Tasks, is_watched: impl Fn() -> bool)
     let Some(limit) = sd_notify::watchdog_enabled() else {
         return std::future::pending().await;
     };
-    loop {
-        closer.responds().await;
+    while_responsive(closer, pause(limit), || {
         if is_watched() {
             send(&[NotifyState::Watchdog]);
         }
-        sleep(pause(limit)).await;
+    })
+    .await;
+}
+
+async fn while_responsive(thread: &Tasks, pause: Duration, notify: impl Fn()) {
+    loop {
+        thread.responds().await;
+        notify();
+        sleep(pause).await;
     }
 }
 
@@ -60,6 +67,23 @@ fn send(states: &[NotifyState<'_>]) {
 #[cfg(test)]
 mod tests {
     use crate::process::systemd::notify::*;
+    use std::cell::Cell;
+    use tokio::runtime::Builder;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_watchdog_is_not_fed_while_the_closer_hangs() {
+        // Nothing runs its tasks.
+        let hanging = Builder::new_current_thread().build().unwrap();
+        let closers = [(Tasks::default(), 6), (Tasks::default().on(hanging.handle().clone()), 0)];
+        for (closer, expected) in closers {
+            let fed = Cell::new(0);
+            let feeding =
+                while_responsive(&closer, Duration::from_secs(10), || fed.set(fed.get() + 1));
+            tokio::time::timeout(Duration::from_secs(55), feeding).await.unwrap_err();
+            assert_eq!(fed.get(), expected);
+        }
+        hanging.shutdown_background();
+    }
 
     #[test]
     fn the_watchdog_is_fed_twice_per_timeout_and_never_in_a_tight_loop() {
