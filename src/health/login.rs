@@ -109,7 +109,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_renewed_secret_is_used_and_an_invalid_file_is_ignored() {
         let file = std::env::temp_dir().join(format!("tidegate-login-{}", fastrand::u64(..)));
         let mut login = Login { file: file.clone(), ..login(None, "first") };

@@ -30,6 +30,7 @@ async fn start(listener: &str) -> (Rig, FakeBroker) {
     let listener = format!("accept_proxy = {{ from = [\"127.0.0.1\"] }}\n{listener}");
     let rig = Rig::start(&[broker.addr()], &listener, "proxy_protocol = \"v2\"");
     rig.wait_eligible(1).await;
+    broker.wait_probed().await;
     (rig, broker)
 }
 
@@ -143,6 +144,7 @@ accept_proxy = { from = ["127.0.0.1"] }
 mqtt = { rewrite = { username = "{cn}" } }"#;
     let rig = Rig::start_with(&[broker.addr()], "", "proxy_protocol = \"v2\"", edge);
     rig.wait_eligible(1).await;
+    broker.wait_probed().await;
     let terminated = [&[5, 0, 0, 0, 0, tlv::SSL_CN, 0, 5][..], b"meter"].concat();
     // HAProxy in TCP mode with `send-proxy-v2-ssl-cn`: no TLS and no certificate.
     let passed_on = vec![0, 0, 0, 0, 1];

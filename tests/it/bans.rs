@@ -31,6 +31,12 @@ pub(super) async fn broker() -> FakeBroker {
     FakeBroker::start(any, Script::Serve).await.unwrap()
 }
 
+/// A listener gets a ban or a list a moment after the API and the log show it.
+pub(crate) async fn wait_admits(tier: &Tier, index: usize, source: &str, is_admitted: bool) {
+    let admits = async || connect(tier, index, source).await.is_some();
+    wait::for_value(source, admits, |admits| *admits == is_admitted).await;
+}
+
 #[tokio::test]
 async fn a_ban_applies_on_all_instances_and_closes_existing_connections() {
     let broker = broker().await;
@@ -51,7 +57,7 @@ async fn a_ban_applies_on_all_instances_and_closes_existing_connections() {
     assert_eq!(ended.unwrap(), 0);
     for index in 0..3 {
         wait::until("all know it", || run_cli(&tier, index, &["bans"]).1.contains("a scan")).await;
-        assert!(connect(&tier, index, "127.7.0.6").await.is_none());
+        wait_admits(&tier, index, "127.7.0.6", false).await;
         assert!(connect(&tier, index, "127.7.1.6").await.is_some());
     }
     other.write_all(&[0xc0, 0]).await.unwrap();
@@ -70,7 +76,7 @@ async fn a_ban_applies_on_all_instances_and_closes_existing_connections() {
     assert!(good && output == "127.7.0.0/24 is no longer banned\n", "{output}");
     wait::until("all know that, too", || run_cli(&tier, 0, &["bans"]).1 == "no active bans\n")
         .await;
-    assert!(connect(&tier, 0, "127.7.0.6").await.is_some());
+    wait_admits(&tier, 0, "127.7.0.6", true).await;
 }
 
 #[tokio::test]
@@ -90,7 +96,7 @@ async fn changed_address_lists_are_loaded_and_allowed_addresses_are_always_admit
     let is_loaded = |line: &str| line.contains("deny_file of") && line.contains("ranges=1");
     wait::for_watched_file("it is taken", async || tier.log(0).lines().any(is_loaded), |is| *is)
         .await;
-    assert!(connect(&tier, 0, "127.7.0.2").await.is_none());
+    wait_admits(&tier, 0, "127.7.0.2", false).await;
     assert!(connect(&tier, 0, "127.7.0.1").await.is_some());
     assert!(connect(&tier, 0, "127.8.0.1").await.is_some());
     let (good, _) = run_cli(&tier, 0, &["ban", "127.7.0.1"]);
@@ -249,7 +255,7 @@ async fn any_instance_explains_a_refusal_at_accept_and_its_remedy() {
     let tier = Tier::start(&format!("endpoints = [\"{}\"]", broker.addr()), 1).await;
     assert!(run_cli(&tier, 0, &["ban", "127.7.0.0/24"]).0);
     wait::until("it holds there", || run_cli(&tier, 1, &["bans"]).1.contains("127.7.0.0/24")).await;
-    assert!(connect(&tier, 1, "127.7.0.5").await.is_none());
+    wait_admits(&tier, 1, "127.7.0.5", false).await;
     let (good, output) = run_cli(&tier, 2, &["why", "127.7.0.5"]);
     assert!(good, "{output}");
     for part in ["127.7.0.5 was refused once", "on lb-1", "banned", "`tidegate unban 127.7.0.0/24`"]

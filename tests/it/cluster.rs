@@ -747,12 +747,15 @@ async fn a_host_check_reports_running_and_absent_members() {
     let mut tier = Tier::new(&pool);
     tier.spawn(0, |_| {});
     tier.wait_eligible(0, 1).await;
-    let mut check = Command::new(BINARY);
-    check.args(["check", "--host"]).arg(tier.folder.path().join("lb-0.toml"));
-    let output = tokio::task::spawn_blocking(move || check.output());
-    let stdout = String::from_utf8(output.await.unwrap().unwrap().stdout).unwrap();
+    let check = async || {
+        let mut check = Command::new(BINARY);
+        check.args(["check", "--host"]).arg(tier.folder.path().join("lb-0.toml"));
+        let output = tokio::task::spawn_blocking(move || check.output());
+        String::from_utf8(output.await.unwrap().unwrap().stdout).unwrap()
+    };
     let present = format!("ok   lb-0 at {}:7946/udp answers; its clock is", tier.ip(0));
-    assert!(stdout.contains(&present), "{stdout}");
+    // The command waits only a second for the answer.
+    let stdout = wait::for_value(&present, check, |stdout| stdout.contains(&present)).await;
     let absent = format!("ok   {}:7946/udp is this host, and no instance", tier.ip(1));
     assert!(stdout.contains(&absent), "{stdout}");
 }

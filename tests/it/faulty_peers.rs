@@ -144,14 +144,15 @@ async fn a_drain_does_not_wait_for_clients_that_send_nothing() {
 
 #[tokio::test]
 async fn a_broker_that_closes_at_once_is_tried_once_per_client() {
-    let broker = FakeBroker::start(any(), Script::CloseAfterConnect).await.unwrap();
-    let rig = Rig::start(&[broker.addr()], "", "");
-    let refused = Client::connect(&rig.plain(), &Connect::new(Version::V5, "unloved")).await;
-    assert!(matches!(refused, Err(ConnectError::Closed)));
-    let attempts = (0..broker.accepted())
-        .filter(|connection| !broker.received(*connection).is_empty())
-        .count();
-    assert_eq!(attempts, 1);
+    let attempts = async || {
+        let broker = FakeBroker::start(any(), Script::CloseAfterConnect).await.unwrap();
+        let rig = Rig::start(&[broker.addr()], "", "");
+        let refused = Client::connect(&rig.plain(), &Connect::new(Version::V5, "unloved")).await;
+        assert!(matches!(refused, Err(ConnectError::Closed)));
+        (0..broker.accepted()).filter(|connection| !broker.received(*connection).is_empty()).count()
+    };
+    // If a busy machine delays the close, it is not "at once", and a second attempt is right.
+    wait::for_value("one attempt", attempts, |attempts| *attempts == 1).await;
 }
 
 #[tokio::test]

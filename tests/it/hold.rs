@@ -175,9 +175,9 @@ async fn other_packets_and_the_messages_of_a_resumed_session_end_no_hold() {
         kick(stage.rig.admin(), "meter").await;
         last_bytes(client).await;
         // More than the kernel buffers, so it has been read.
-        within("it is read", held.write_all(&packet.repeat((16 << 20) / packet.len())))
-            .await
-            .unwrap();
+        for part in packet.repeat((16 << 20) / packet.len()).chunks(64 << 10) {
+            within("it is read", held.write_all(part)).await.unwrap();
+        }
         let _client = stage.send(&meter().bytes()).await;
         assert_eq!(last_bytes(held).await, DISCONNECT);
     }

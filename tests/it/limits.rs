@@ -1,6 +1,6 @@
 //! Clients that exceed an operator's limits, and hosts that run out of memory.
 
-use crate::bans::{broker, connect};
+use crate::bans::{broker, connect, wait_admits};
 use crate::cluster::Tier;
 use crate::live::run_cli;
 use crate::rig::Rig;
@@ -241,7 +241,7 @@ async fn an_instance_that_serves_a_site_revokes_its_ban_by_another_instance() {
     })
     .await;
     for index in 0..2 {
-        assert!(connect(&tier, index, "127.7.0.5").await.is_some());
+        wait_admits(&tier, index, "127.7.0.5", true).await;
     }
 }
 

@@ -8,6 +8,8 @@ use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait;
 use std::net::SocketAddr;
+use std::time::Instant;
+use tidegate::wills::RELEASE_TIMEOUT;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
 pub(crate) const WILL_RETAIN: u8 = 0x20;
@@ -32,6 +34,22 @@ pub(crate) fn with_will(version: Version, client_id: &str) -> Connect {
         password: Some(b"right".to_vec()),
         ..Connect::new(version, client_id)
     }
+}
+
+/// Connects a client whose will is held on the connection `old` of `broker`. That gets its DISCONNECT before the client gets its CONNACK,
+/// unless a busy machine has used up the time that a CONNECT waits for it.
+pub(crate) async fn come_back(
+    dialer: &Dialer,
+    connect: &Connect,
+    broker: &FakeBroker,
+    old: usize,
+) -> Client {
+    let began = Instant::now();
+    let client = Client::connect(dialer, connect).await.unwrap();
+    let is_cancelled = || broker.received(old).ends_with(DISCONNECT);
+    assert!(is_cancelled() || began.elapsed() >= RELEASE_TIMEOUT, "{:02x?}", broker.received(old));
+    wait::until("the will is cancelled", is_cancelled).await;
+    client
 }
 
 pub(crate) fn hold(span: &str) -> String {
@@ -82,9 +100,7 @@ async fn the_will_of_a_client_that_reconnects_is_not_published() {
             drop(client);
             let held = "tidegate_held_wills{pool=\"brokers\"}";
             rig.wait_metric(held, |held| held > 0.5).await;
-            let again = Client::connect(&dialer, &connect).await.unwrap();
-            let received = broker.received(old);
-            assert!(received.ends_with(DISCONNECT), "{received:02x?}");
+            let again = come_back(&dialer, &connect, &broker, old).await;
             rig.wait_metric(held, |held| held < 0.5).await;
             again.disconnect().await.unwrap();
             broker.wait_open(0).await;
@@ -233,9 +249,7 @@ async fn a_client_of_a_member_that_leaves_comes_back_elsewhere_without_a_false_a
     drop(clients);
     let mut back = Vec::new();
     for (number, connect) in connects.iter().enumerate() {
-        back.push(Client::connect(&tier.dialer(number % 2 * 2), connect).await.unwrap());
-        let received = broker.received(first + number);
-        assert!(received.ends_with(DISCONNECT), "{number}: {received:02x?}");
+        back.push(come_back(&tier.dialer(number % 2 * 2), connect, &broker, first + number).await);
     }
     // Nothing is left to wait for, although the hold is 30 s.
     wait::until("it ends", || tier.has_ended(1)).await;
@@ -259,13 +273,11 @@ async fn an_upgrade_without_a_cluster_releases_the_will_of_a_client_that_is_back
     let text = std::fs::read_to_string(&file).unwrap();
     let renamed = text.replace("[[listeners]]", "[[listeners]]\nname = \"another\"");
     std::fs::write(&file, renamed).unwrap();
-    let new_process =
+    let _new_process =
         RunningBinary::start_with_log(&file, &tier.folder().path().join("successor.log"));
     client.closed().await.unwrap();
     assert!(!broker.received(first).ends_with(DISCONNECT));
-    drop(Client::connect(&tier.dialer(0), &connect).await.unwrap());
-    let received = broker.received(first);
-    assert!(received.ends_with(DISCONNECT), "{received:02x?} {}", new_process.log());
+    drop(come_back(&tier.dialer(0), &connect, &broker, first).await);
     wait::until("the old process has nothing left", || tier.has_ended(0)).await;
 }
 

@@ -1,5 +1,6 @@
 //! Clients that go to a pool other than the listener's: by a rule, or because their own pool accepts no clients.
 
+use crate::planned_close::{DISCONNECT, come_back};
 use crate::rig::Rig;
 use crate::running::reserved;
 use crate::support::client::{Client, Dialer};
@@ -8,8 +9,6 @@ use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 use std::net::SocketAddr;
 use std::time::Duration;
-
-const DISCONNECT: &[u8] = b"\xe0\0";
 
 /// Probes by TCP, often enough for a test.
 const HEALTH: &str = "health = { probe = \"tcp\", interval = \"100ms\", fast_interval = \"100ms\", rise = 1, fall = 1 }";
@@ -53,6 +52,8 @@ rules = [
     ];
     let rig = Rig::start_with(&[own.addr()], "", "", &more.concat());
     rig.wait_eligible(2).await;
+    own.wait_probed().await;
+    new.wait_probed().await;
     let plain = Dialer::plain(rig.addr("ruled"));
     let web = Dialer::plain(rig.addr("web")).websocket("/mqtt", &[]);
     let near = "127.0.0.9".parse().unwrap();
@@ -100,6 +101,8 @@ async fn names_of_certificates_and_servers_choose_the_pool() {
         + &new_pool(new.addr(), "");
     let rig = Rig::start_with(&[own.addr()], "", "", &more);
     rig.wait_eligible(2).await;
+    own.wait_probed().await;
+    new.wait_probed().await;
     let before = new.accepted();
     let dialer = Dialer::tls(rig.addr("passed"), "localhost", rig.authority.client_config());
     // This broker gets the ClientHello, and closes.
@@ -142,14 +145,11 @@ async fn clients_of_a_pool_without_brokers_go_to_its_fallback_and_come_back_with
     assert!(rig.metric(is_on).await > 0.5);
     let (_, found) = rig.get("/api/v1/clients/meter").await;
     assert!(found.contains("\"instead_of\": \"new\""), "{found}");
-    drop(port);
-    let new = FakeBroker::start(addr, Script::Serve).await.unwrap();
+    let new = port.serve().unwrap();
     assert_eq!(client.closed().await.unwrap(), b"");
     drop(client);
-    let back = Client::connect(&dialer, &connect).await.unwrap();
+    let back = come_back(&dialer, &connect, &own, served).await;
     wait::until("the own broker has it", || new.open() == 1).await;
-    // The fallback's broker received the DISCONNECT first.
-    assert!(own.received(served).ends_with(DISCONNECT));
     rig.wait_metric(is_on, |is_on| is_on < 0.5).await;
     back.disconnect().await.unwrap();
 }
@@ -167,8 +167,7 @@ async fn clients_stay_at_the_fallback_if_their_pool_fails_again_while_they_retur
     for number in 0..60 {
         clients.push(join(&dialer, &format!("meter-{number}")).await);
     }
-    drop(port);
-    let new = FakeBroker::start(addr, Script::Serve).await.unwrap();
+    let new = port.serve().unwrap();
     let is_returning = async || rig.get("/api/v1/closing").await.1.contains("\"fallback\"");
     wait::until_async("the return begins", async || {
         drop(join(&dialer, "trial").await);
@@ -310,9 +309,7 @@ async fn clients_at_the_end_of_a_chain_of_fallbacks_return_to_the_pool_in_the_mi
         });
     }
     last.wait_open(3).await;
-    let addr = middle.addr();
-    drop(middle);
-    let middle = FakeBroker::start(addr, Script::Serve).await.unwrap();
+    let middle = middle.serve().unwrap();
     last.wait_open(0).await;
     middle.wait_open(3).await;
 }

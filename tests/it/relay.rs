@@ -30,6 +30,7 @@ async fn every_version_connects_plain_and_tls_and_the_connect_is_replayed_unchan
     let broker = broker(Script::Serve).await;
     let rig = Rig::start(&[broker.addr()], "", "");
     rig.wait_eligible(1).await;
+    broker.wait_probed().await;
     let mut connection = broker.accepted();
     for dialer in [rig.plain(), rig.tls()] {
         for version in Version::ALL {
@@ -245,6 +246,7 @@ async fn packets_behind_the_connect_arrive_even_when_the_client_has_closed() {
     bytes.extend(packet::publish(Version::V311, "t", b"fire and forget", 0, 0));
     bytes.extend(packet::bare(packet::kind::DISCONNECT));
     rig.wait_eligible(1).await;
+    broker.wait_probed().await;
     let connection = broker.accepted();
     let mut stream = rig.plain().open().await.unwrap();
     stream.write_all(&bytes).await.unwrap();
@@ -385,8 +387,8 @@ async fn bulk_transfers_side_by_side_lose_and_mix_nothing() {
     let mut transfers = tokio::task::JoinSet::new();
     for seed in 0..40_u32 {
         let dialer = if seed % 10 == 0 { rig.tcps() } else { rig.tcp() };
+        let data = noise(seed, LENGTH);
         transfers.spawn(async move {
-            let data = noise(seed, LENGTH);
             let (mut reader, mut writer) = tokio::io::split(dialer.open().await.unwrap());
             let send = async {
                 for piece in data.chunks(300_000) {
@@ -605,6 +607,7 @@ async fn data_that_a_tls_client_sent_before_an_error_reaches_the_broker() {
     let broker = broker(Script::Echo).await;
     let rig = Rig::start(&[broker.addr()], "", "");
     rig.wait_eligible(1).await;
+    broker.wait_probed().await;
     let before = broker.accepted();
     let (mut tcp, mut tls) = handshake(&rig, "tcps").await;
     let mut wire = Vec::new();

@@ -72,6 +72,13 @@ impl RunningBinary {
         assert_eq!(logged(), count, "{}", self.log());
     }
 
+    /// The same for lines about a changed file.
+    pub(crate) async fn wait_logged_for_file(&self, count: usize, text: &str) {
+        let logged = async || self.log().lines().filter(|line| line.contains(text)).count();
+        let found = wait::for_watched_file(text, logged, |found| *found >= count).await;
+        assert_eq!(found, count, "{}", self.log());
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, signal).unwrap();

@@ -1,6 +1,6 @@
 //! An instance under a fake systemd: notifications, stored sockets, and `systemctl reload`.
 
-use crate::running::install_program;
+use crate::running::{free_port, install_program};
 use crate::support::certs::Folder;
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
-use std::net::{Shutdown, SocketAddr, TcpListener};
+use std::net::{Shutdown, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
@@ -141,11 +141,6 @@ impl Drop for Systemd {
             child.wait().ok();
         }
     }
-}
-
-fn free_port() -> SocketAddr {
-    let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-    socket.local_addr().unwrap()
 }
 
 async fn broker() -> FakeBroker {

@@ -42,14 +42,15 @@ async fn an_embedded_broker_passes_messages_in_both_versions_and_every_qos() {
 
 #[tokio::test]
 async fn a_killed_broker_closes_its_clients_and_frees_its_port() {
-    let broker = Broker::start(any()).expect("a broker");
+    let broker = Broker::start(crate::running::reserved()).expect("a broker");
     let addr = broker.addr();
     let dialer = Dialer::plain(addr);
     let mut client =
         Client::connect(&dialer, &Connect::new(Version::V5, "c")).await.expect("connected");
     broker.kill().await;
     client.closed().await.expect("an end");
-    assert!(dialer.open().await.is_err());
+    // A child that another test has forked has a copy of the socket until its exec.
+    wait::until_async("it refuses", async || dialer.open().await.is_err()).await;
     Broker::start(addr).expect("the same port").kill().await;
 }
 

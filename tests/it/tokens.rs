@@ -35,15 +35,15 @@ pools.brokers.endpoints = ["127.0.0.1:1"]
 
     folder.write("read", "");
     folder.write("write", "new");
-    running.wait_logged(1, "read: it is empty").await;
-    running.wait_logged(1, "write: it may be cut off").await;
+    running.wait_logged_for_file(1, "read: it is empty").await;
+    running.wait_logged_for_file(1, "write: it may be cut off").await;
     for (token, expected) in [("old-reader", 403), ("old-writer", 200), ("new", 401), ("", 401)] {
         assert_eq!(status(admin, token).await, expected, "{token:?}");
     }
 
     folder.write("read", "new-reader");
     folder.write("write", "new-writer\n");
-    running.wait_logged(2, "token read").await;
+    running.wait_logged_for_file(2, "token read").await;
     for (token, expected) in
         [("new-reader", 403), ("new-writer", 200), ("old-reader", 401), ("old-writer", 401)]
     {

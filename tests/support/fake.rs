@@ -115,6 +115,11 @@ impl FakeBroker {
         wait::until(&format!("{count} connections"), || self.accepted() >= count).await;
     }
 
+    /// Waits for the end of the first probe. An instance may count the broker as up before this thread has accepted that connection.
+    pub async fn wait_probed(&self) {
+        wait::until("a probe has ended", || self.accepted() >= 1 && self.open() == 0).await;
+    }
+
     pub async fn wait_open(&self, count: usize) {
         wait::until(&format!("{count} open connections"), || self.open() == count).await;
     }
@@ -301,14 +306,19 @@ impl Connection<'_> {
 /// An address that refuses connections: bound, so that no other socket can use the port, but not listening.
 pub struct ClosedPort {
     addr: SocketAddr,
-    _socket: TcpSocket,
+    socket: TcpSocket,
 }
 
 impl ClosedPort {
     pub fn new(addr: SocketAddr) -> io::Result<Self> {
         let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         socket.bind(addr)?;
-        Ok(Self { addr: socket.local_addr()?, _socket: socket })
+        Ok(Self { addr: socket.local_addr()?, socket })
+    }
+
+    /// Starts a broker on it. If the port were closed first, a child that another test has just forked could keep it in use.
+    pub fn serve(self) -> io::Result<FakeBroker> {
+        FakeBroker::on(self.socket.listen(1024)?, Script::Serve)
     }
 
     pub fn addr(&self) -> SocketAddr {

@@ -40,6 +40,11 @@ fn settings(servers: Vec<SocketAddr>) -> DnsSettings {
     }
 }
 
+/// For look-ups that are not repeated, where every server answers.
+fn patient(servers: Vec<SocketAddr>) -> DnsSettings {
+    DnsSettings { timeout: TIMEOUT, ..settings(servers) }
+}
+
 async fn server() -> DnsServer {
     DnsServer::start("127.0.0.1:0".parse().unwrap()).await.unwrap()
 }
@@ -257,7 +262,7 @@ async fn seeds_are_looked_up_once_with_their_error() {
     server.set_a(NAME, vec![TWO, ONE, ONE], 0);
     server.set_aaaa(NAME, vec![SIX], 0);
     server.set_srv("_gossip._udp.test", vec![service(NAME, 7947, 0, 0)], 0);
-    let dns = Resolver::new(&settings(vec![server.addr()]));
+    let dns = Resolver::new(&patient(vec![server.addr()]));
     assert_eq!(
         dns.lookup_addrs(NAME, 7).await.unwrap(),
         addrs(&["10.0.0.1:7", "10.0.0.2:7", "[fd00::6]:7"])

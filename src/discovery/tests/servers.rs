@@ -16,6 +16,7 @@ async fn a_server_without_edns_is_queried_without_it() {
         server.set_edns(edns);
         server.set_a(NAME, vec![ONE], 0);
         server.set_aaaa(NAME, vec![SIX], 0);
+        let settings = if edns == Edns::Silent { settings } else { patient };
         let dns = Resolver::new(&settings(vec![server.addr()]));
         let found = dns.lookup_addrs(NAME, 1).await;
         assert_eq!(found.unwrap(), addrs(&["10.0.0.1:1", "[fd00::6]:1"]), "{edns:?}");
@@ -33,7 +34,7 @@ async fn a_server_without_edns_among_others_hides_no_answer() {
     old.set_edns(Edns::FormErr);
     old.set_a(NAME, vec![ONE], 0);
     broken.fail(NAME, InjectedFailure::ServFail);
-    let dns = Resolver::new(&settings(vec![old.addr(), broken.addr()]));
+    let dns = Resolver::new(&patient(vec![old.addr(), broken.addr()]));
     for _ in 0..3 {
         let found = dns.lookup_addrs(NAME, 1).await.unwrap();
         assert_eq!(found, ["10.0.0.1:1".parse().unwrap()]);
@@ -77,7 +78,7 @@ async fn quick_refusal_of_one_server_does_not_hide_the_other() {
     let (bad, good) = (server().await, server().await);
     bad.fail(NAME, InjectedFailure::Refused);
     good.set_a(NAME, vec![ONE], 0);
-    let dns = Resolver::new(&settings(vec![bad.addr(), good.addr()]));
+    let dns = Resolver::new(&patient(vec![bad.addr(), good.addr()]));
     for _ in 0..5 {
         assert_eq!(dns.lookup_addrs(NAME, 1).await.unwrap(), ["10.0.0.1:1".parse().unwrap()]);
     }
