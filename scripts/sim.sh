@@ -11,7 +11,7 @@ export CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true
 filter=${2:-}
 
 # The pure rules.
-cargo test --locked --release --package tidegate-tier --test sim -- --nocapture "$filter"
+cargo test --locked --release --package tidegate-tier --test sim -- --include-ignored --nocapture "$filter"
 
 # Whole instances. Their build takes minutes, so it is left out if the filter names none of their tests.
 grep -rnE '^fn ' src/simulation | grep -F -- "${filter##*::}" >/dev/null || exit 0

@@ -25,12 +25,15 @@ SECOND_PACKAGES=(
     mmdebstrap=mmdebstrap "${BROWSER_PACKAGES[@]}"
 )
 
+# It holds wills in another way than the last release, so a mixed tier with it runs other code.
+OLDER_RELEASE=c892cfc
+
 # The same for every command, so that they share one build. Only the binary that ships has jemalloc.
 BUILD=(--locked --no-default-features)
 TESTS=("${BUILD[@]}" --workspace --lib --test '*')
 debug=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/debug")
-# CI builds once, so incremental state and debug information would only cost time.
-if [ -n "${CI-}" ]; then export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false; fi
+# CI builds once, so incremental state would only cost time.
+if [ -n "${CI-}" ]; then export CARGO_INCREMENTAL=0; fi
 # The result depends on the commit alone. `cargo test` by itself searches new cases in each run.
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 # Most integration tests wait most of the time.
@@ -55,9 +58,9 @@ for module in pkgutil.walk_packages(testbed.__path__, "testbed."): __import__(mo
 run_build() { cargo test "${TESTS[@]}" --no-run; }
 
 run_clippy() {
-    cargo clippy "${BUILD[@]}" --workspace --all-targets -- -D warnings
     # The codecs must also build without a TLS library.
     cargo clippy --locked --package tidegate-wire -- -D warnings
+    cargo clippy "${BUILD[@]}" --workspace --all-targets -- -D warnings
 }
 
 run_docs() { RUSTDOC=$PWD/scripts/doc-warnings.sh cargo test "${BUILD[@]}" --workspace --doc; }
@@ -110,6 +113,13 @@ run_deny() {
     fi
 }
 
+# What the simulation of the pure rules has beyond the first gate: the long tests, and more seeds.
+run_simulation() {
+    local simulation=(cargo test "${BUILD[@]}" --workspace --test sim --quiet --)
+    "${simulation[@]}" --ignored
+    TIDEGATE_SIM_SEEDS=80 "${simulation[@]}" --exact floor::no_arrivals_leave_the_brokers_less_level_than_the_references
+}
+
 run_fuzz() { ./scripts/fuzz.sh --check; }
 
 run_deploy() {
@@ -145,8 +155,28 @@ acceptance() {
     RELEASED=$released ./scripts/testbed.sh acceptance --quick -m "$1" "${selection[@]}"
 }
 
+# older_release MARKS: runs the tests of a mixed tier once more, with the release before the last one, unless RELEASED chooses the release.
+older_release() {
+    [ -z "${RELEASED-}" ] || return 0
+    local older
+    older=$(./scripts/build-released.sh "$OLDER_RELEASE")
+    if [ -z "$older" ]; then
+        skip_unavoidably "the mixed tier with $OLDER_RELEASE" "this clone lacks that commit"
+    else
+        RELEASED=$older ./scripts/testbed.sh acceptance --quick -m "$1" -k mixed_tier
+    fi
+}
+
+build_releases() {
+    ./scripts/build-released.sh
+    ./scripts/build-released.sh "$OLDER_RELEASE"
+}
+
 # The part of `acceptance` that does not depend on real time.
-run_untimed() { acceptance "not timed"; }
+run_untimed() {
+    acceptance "not timed"
+    older_release "not timed"
+}
 
 run_guide() {
     binaries
@@ -178,7 +208,7 @@ run_deb() {
 run_devices() {
     binaries
     local released
-    released=${RELEASED:-$(./scripts/build-released.sh 8d595452)}
+    released=${RELEASED:-$(./scripts/build-released.sh)}
     RELEASED=$released ./scripts/testbed.sh devices 1-153
     RELEASED=$released ./scripts/testbed.sh devices resumption
 }
@@ -210,6 +240,7 @@ run_acceptance() {
     run_untimed
     in_real_time acceptance "timed and not alone"
     in_real_time acceptance alone
+    in_real_time older_release timed
 }
 
 run_compare() {
@@ -248,18 +279,18 @@ first_gate() {
     sections build
     is_built=yes
     wait_job scripts
-    # `tier` comes first so that the tests have begun when clippy locks the build folder.
+    # `tier` comes first so that the tests have begun when other commands lock the build folder.
     start_job tests sections tests
-    sections tier clippy docs
+    sections tier docs clippy
     wait_job tests
 }
 
 # second_gate ACCEPTANCE: all sections that do not depend on the load, with this one for the acceptance tests.
 second_gate() {
     start_job shipped build_shipped
-    sections tools deny fuzz
+    sections tools deny simulation fuzz
     if docker info >/dev/null 2>&1; then start_job image ./scripts/test-deb.sh --image; fi
-    if [ "${TEST_ACCEPTANCE-}" != no ] && [ -z "${RELEASED-}" ]; then start_job released ./scripts/build-released.sh; fi
+    if [ "${TEST_ACCEPTANCE-}" != no ] && [ -z "${RELEASED-}" ]; then start_job released build_releases; fi
     for job in "${!job_pids[@]}"; do wait_job "$job"; done
     binaries
     sections deploy release syscalls instructions

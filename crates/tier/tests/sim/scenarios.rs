@@ -351,6 +351,7 @@ fn killed_after_churn(setup: Setup) -> (u32, u32) {
 }
 
 #[test]
+#[ignore = "long: the second gate runs it"]
 fn clients_that_are_back_before_their_instance_is_lost_fill_its_gaps() {
     for instances in [2, 3, 5] {
         let setup = |seed| Setup { reconnect_ms: 200..1000, ..Setup::new(instances, 3, seed) };
@@ -512,6 +513,7 @@ fn only_the_clients_of_five_seconds_wait_for_an_endpoint_that_hangs_and_none_is_
 }
 
 #[test]
+#[ignore = "long: the second gate runs it"]
 fn fifty_members_find_each_other_and_send_little() {
     let mut world = World::new(Setup::new(50, 100, 11));
     let counted = |world: &World| {

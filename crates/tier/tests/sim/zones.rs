@@ -124,6 +124,7 @@ fn clients_of_a_single_zone_use_the_endpoints_of_all() {
 }
 
 #[test]
+#[ignore = "long: the second gate runs it"]
 fn the_endpoints_of_a_zone_die_and_come_back() {
     let mut world = tier(3);
     world.ramp(3000, Duration::from_secs(3));
@@ -140,6 +141,7 @@ fn the_endpoints_of_a_zone_die_and_come_back() {
 }
 
 #[test]
+#[ignore = "long: the second gate runs it"]
 fn instances_without_a_zone_keep_the_tier_level() {
     for members in [5, 8] {
         let mut setup = Setup::new(15, 10, 4).with_zones(3);

@@ -18,7 +18,8 @@ use std::time::Duration;
 use tidegate_tier::balance::Eligibility;
 use tidegate_tier::balance::level::{EndpointLoad, excess, own_part};
 
-const SEEDS: u64 = 80;
+/// The second gate plays 80.
+const SEEDS: u64 = 20;
 
 /// With late news, no rule holds the bound for every seed: see docs/contributors/testing.md. One of so many may miss it.
 const SEEDS_PER_LATE_MISS: u64 = 400;
@@ -394,7 +395,8 @@ fn no_arrivals_leave_the_brokers_less_level_than_the_references() {
     assert!(is_rare, "{}", explain(&late.failed, Outcome::fails));
     let is_rare = late.beyond_head_start.len() as u64 <= count / SEEDS_PER_PLAIN_MISS;
     assert!(is_rare, "{}", explain(&late.beyond_head_start, Outcome::fails_beyond_head_start));
-    assert!(count < SEEDS || prompt.pauses.min(late.pauses) > 50, "both kinds were played");
+    let pauses = u64::from(prompt.pauses.min(late.pauses));
+    assert!(count < SEEDS || pauses > count.min(80) * 5 / 8, "both kinds were played");
 }
 
 /// Three instances with 300 clients, and an empty broker. No client leaves that one, so it keeps every connection that it gets too many.
