@@ -363,4 +363,23 @@ mod tests {
             json!({ "member": "lb-3", "answered": false, "is_cut": false })
         );
     }
+
+    #[test]
+    fn the_clients_of_the_tier_are_in_the_requested_order_and_a_cut_is_reported() {
+        let own = json!({ "clients": [{ "age_s": 1, "bytes_per_s": 9, "ended": { "ago_s": 1 } }] });
+        let open = json!({ "age_s": 2, "bytes_per_s": 3, "to_client_bytes": 6 });
+        for (text, cursor, first_age_s, is_cut) in [
+            ("limit=2", None, 2, false),
+            ("limit=2", Some("0.1"), 2, true),
+            ("sort=age&limit=1", None, 2, true),
+            ("sort=bytes", None, 2, false),
+            ("sort=rate", None, 1, false),
+        ] {
+            let response = Some(json!({ "clients": [open], "cursor": cursor }));
+            let others = [MemberResponse { member: "lb-2".into(), response }];
+            let all = merge(own.clone(), &others, &parse(text).unwrap().1);
+            assert_eq!(all["clients"][0]["age_s"], first_age_s, "{text}");
+            assert_eq!(all["is_cut"], is_cut, "{text}");
+        }
+    }
 }

@@ -103,3 +103,22 @@ pub(crate) fn merge_events(mut own: Value, others: &[MemberResponse], limit: usi
     own["members"] = json!(members);
     own
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_events_are_left_out_of_a_long_response_and_of_a_merged_one() {
+        let at = |at_ms| Event { at_ms, ..Event::default() };
+        let text = fitted_events("lb-2", (1..=100).map(|n| at(2 * n)).collect(), 1000);
+        assert!(text.len() <= 1000, "{text}");
+        let response = serde_json::from_str(&text).ok();
+        let others = [MemberResponse { member: "lb-2".into(), response }];
+        let all = merge_events(events("lb-1", vec![at(1), at(199)]), &others, 3);
+        let all: EventsView = serde_json::from_value(all).unwrap();
+        let kept: Vec<_> = all.events.iter().map(|one| (one.event.at_ms, &*one.instance)).collect();
+        assert_eq!(kept, [(198, "lb-2"), (199, "lb-1"), (200, "lb-2")]);
+        assert!(all.members[0].is_cut);
+    }
+}

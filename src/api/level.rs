@@ -30,3 +30,17 @@ impl LevelQuery {
         (query.by_rules || !query.is_dry_run).then_some(query)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dry_run_without_rules_is_refused_because_it_would_close_connections() {
+        let query = LevelQuery { rate: Some(1), by_rules: true, is_dry_run: true };
+        assert_eq!(LevelQuery::parse("rate=1&rules&dry_run"), Some(query));
+        for bad in ["dry_run", "rules&dryrun", "rules=no", "rate=0"] {
+            assert_eq!(LevelQuery::parse(bad), None, "{bad}");
+        }
+    }
+}

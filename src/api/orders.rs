@@ -139,3 +139,24 @@ pub(crate) async fn sum_counts(name: &str, own: usize, queries: Vec<PendingRespo
     let connections = members.iter().map(|member| member.connections).sum();
     KickView { pool: None, connections, members }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn counts_add_up_and_a_member_that_misses_one_query_has_not_answered() {
+        use crate::api::members::MemberResponse;
+        let query = |counts: [Option<u64>; 2]| -> PendingResponses {
+            let responses = ["lb-2", "lb-3"].into_iter().zip(counts).map(|(member, count)| {
+                let response = count.map(|count| serde_json::json!({ "connections": count }));
+                MemberResponse { member: member.into(), response }
+            });
+            Box::pin(std::future::ready(responses.collect::<Vec<_>>()))
+        };
+        let queries = vec![query([Some(2), None]), query([Some(4), Some(8)])];
+        let KickView { connections, members, .. } = sum_counts("lb-1", 1, queries).await;
+        let members: Vec<_> = members.iter().map(|one| (one.answered, one.connections)).collect();
+        assert_eq!((connections, members), (15, vec![(true, 1), (true, 6), (false, 8)]));
+    }
+}

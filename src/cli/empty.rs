@@ -332,4 +332,54 @@ mod tests {
             assert_eq!(watch.needs_request(span, span), expected, "{member} {jobs} {seconds}");
         }
     }
+
+    #[test]
+    fn only_a_job_that_empties_this_broker_spares_a_request_or_names_a_removed_pool() {
+        let pools = view(&json!({ "pools": [{ "name": "kept" }] }));
+        let member = json!({ "member": "a", "state": "alive", "uses": [BROKER],
+                             "answered": true, "reports_jobs": true });
+        for (cause, target, pool, expected) in [
+            ("empty", BROKER, "kept", (false, 0)),
+            ("empty", BROKER, "removed", (false, 1)),
+            ("empty", "10.0.0.2:1883", "removed", (true, 0)),
+            ("endpoint_down", BROKER, "removed", (true, 0)),
+        ] {
+            let job = json!({ "instance": "a", "cause": cause, "target": target, "pool": pool });
+            let mut watch = watch();
+            watch.record_view(view(&json!({ "members": [member], "jobs": [job] })));
+            let needs_it = watch.needs_request(REPEAT_AFTER, REPEAT_AFTER);
+            assert_eq!((needs_it, watch.removed_pools(&pools).len()), expected, "{job}");
+        }
+    }
+
+    #[test]
+    fn an_earlier_release_gets_another_request_only_if_it_uses_the_broker_and_has_stalled() {
+        for (uses, requested_s, stalled_s, expected) in [
+            (BROKER, 35, 35, true),
+            (BROKER, 34, 60, false),
+            (BROKER, 60, 34, false),
+            ("10.0.0.2:1883", 60, 60, false),
+        ] {
+            let member = json!({ "member": "a", "state": "leaving", "uses": [uses] });
+            let mut watch = watch();
+            watch.record_view(view(&json!({ "members": [member] })));
+            let [requested, stalled] = [requested_s, stalled_s].map(Duration::from_secs);
+            let needs_it = watch.needs_request(requested, stalled);
+            assert_eq!(needs_it, expected, "{uses} {requested_s} {stalled_s}");
+        }
+    }
+
+    #[test]
+    fn the_clients_of_a_removed_member_are_not_awaited_and_it_counts_again_when_it_is_back() {
+        let mut watch = watch();
+        let sessions = [json!({ "instance": "b", "endpoint": BROKER, "awaited": 2, "overdue": 1 })];
+        let members = [json!({ "member": "b", "state": "alive", "answered": true })];
+        watch.record_view(view(&json!({ "members": members, "sessions": sessions })));
+        let removed = json!({ "id": "b", "state": "lost", "removed": true });
+        watch.record_members(&view(&json!({ "members": [removed] })));
+        assert_eq!(watch.sessions(), MissingSessions { awaited: 0, at_risk: 3 });
+        let deaf = json!({ "id": "b", "state": "alive", "deaf": true });
+        watch.record_members(&view(&json!({ "members": [deaf] })));
+        assert_eq!(Vec::from_iter(&watch.silent), ["b"]);
+    }
 }

@@ -275,8 +275,12 @@ mod tests {
             ] });
             check_members(&serde_json::from_value(members).unwrap()).map_err(|e| e.to_string())
         };
-        assert_eq!(check("192.0.2.2", "fuller"), Ok(()));
-        assert!(check("192.0.2.2", "lost").unwrap_err().contains("lb-2"));
+        for passing in ["fuller", "levelling", "not_ready", "leaving"] {
+            assert_eq!(check("192.0.2.2", passing), Ok(()));
+        }
+        for lasting in ["lost", "unreachable", "other_zone", "no_name_server"] {
+            assert!(check("192.0.2.2", lasting).unwrap_err().contains("lb-2"));
+        }
         assert!(check("192.0.2.1", "ready").unwrap_err().contains("both have 192.0.2.1"));
     }
 }

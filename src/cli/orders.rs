@@ -184,3 +184,18 @@ impl EndpointArgs {
         Ok(response)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_and_reasons_are_accepted_up_to_their_limits() {
+        let value = |text| value_of::<100>(text).map(|setting| setting.0);
+        assert_eq!(["1", "100", "reset"].map(value), [Ok(Some(1)), Ok(Some(100)), Ok(None)]);
+        assert_eq!(value("0"), Err(ArgumentError::ZeroSetting { max: 100 }));
+        assert_eq!(value("101"), Err(ArgumentError::Setting { max: 100 }));
+        assert!(reason_of(&"x".repeat(REASON_BYTES_MAX)).is_ok());
+        assert!(reason_of(&"x".repeat(REASON_BYTES_MAX + 1)).is_err());
+    }
+}

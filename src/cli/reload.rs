@@ -188,3 +188,30 @@ fn verdict(reloads: &[MemberReload]) -> Result<(), CliError> {
         Err(anyhow!(summary).into())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_fails_unless_every_member_that_stays_has_taken_its_file() {
+        let member = MemberView { id: "lb-1".into(), ..MemberView::default() };
+        for (outcome, expected) in [
+            (Outcome::Reloaded, ""),
+            (Outcome::Valid, ""),
+            (Outcome::Leaving, ""),
+            (Outcome::Refused, "mistake: tidegate: refused by lb-1"),
+            (Outcome::Failed, "failed on lb-1"),
+            (Outcome::NoAnswer, "no answer from lb-1"),
+            (Outcome::TooOld, "too old: lb-1"),
+            (Outcome::NotTried, "not tried on lb-1"),
+        ] {
+            let text = match verdict(&[MemberReload::without_response(&member, outcome, "")]) {
+                Ok(()) => String::new(),
+                Err(CliError::Refused(lines)) => format!("mistake: {}", lines.concat()),
+                Err(CliError::Other(error)) => error.to_string(),
+            };
+            assert_eq!(text, expected, "{outcome:?}");
+        }
+    }
+}

@@ -163,3 +163,28 @@ impl Closer {
         registry.close_chosen(&connection.chosen, close_reason(cause))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The reasons are those of docs/troubleshooting.md.
+    #[test]
+    fn each_cause_has_its_close_reason_and_only_orders_keep_a_connection_from_an_upgrade() {
+        let causes = |is_meant: &dyn Fn(JobCause) -> bool| {
+            let meant = JobCause::ALL.into_iter().filter(|cause| is_meant(*cause));
+            meant.map(JobCause::label).collect::<Vec<_>>().join(" ")
+        };
+        for (reason, expected) in [
+            (CloseReason::Drained, "drain upgrade removed_pool"),
+            (CloseReason::Emptied, "empty vanished cut_off evacuating"),
+            (CloseReason::Kicked, "kick"),
+            (CloseReason::Banned, "ban"),
+            (CloseReason::Levelled, "level instances rules fallback fallback_trial"),
+            (CloseReason::EndpointDown, "endpoint_down"),
+        ] {
+            assert_eq!(causes(&|cause| close_reason(cause) == reason), expected);
+        }
+        assert_eq!(causes(&pins), "empty kick ban");
+    }
+}

@@ -17,6 +17,8 @@ mod resolve;
 mod settings;
 mod syntax;
 mod table;
+#[cfg(test)]
+mod tests;
 mod value;
 mod variables;
 

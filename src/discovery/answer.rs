@@ -341,4 +341,29 @@ mod tests {
             assert_eq!(format!("{miss:?}").to_lowercase(), miss.label());
         }
     }
+
+    #[test]
+    fn the_shortest_ttl_and_the_worst_miss_count_in_any_order() {
+        let [short, long] = [5, 60].map(Duration::from_secs);
+        let set = |ttl| Some(Ok(RecordSet { items: vec![V4.parse().unwrap()], ttl }));
+        for ttls in [[short, long], [long, short]] {
+            assert_eq!(AddressMemory::default().merge(ttls.map(set)).ttl, Some(short));
+        }
+        let one = MergeOutcome { ttl: Some(short), miss: Some(Miss::NoData) };
+        let other = MergeOutcome { ttl: Some(long), miss: Some(Miss::Timeout) };
+        let both = MergeOutcome { ttl: Some(short), miss: Some(Miss::Timeout) };
+        let nothing = MergeOutcome::default();
+        assert_eq!([one.and(other), other.and(one)], [both; 2]);
+        assert_eq!([one.and(nothing), nothing.and(one)], [one; 2]);
+    }
+
+    #[test]
+    fn srv_answers_have_their_ttl_and_a_dot_beside_a_host_withdraws_nothing() {
+        let mut memory = ServiceMemory::default();
+        let answered = MergeOutcome { ttl: Some(Duration::from_secs(9)), miss: None };
+        let mixed = vec![record("", 0, 0, 0), record("a", 1883, 0, 0)];
+        assert_eq!(memory.merge_records(records(mixed)), answered);
+        assert_eq!(memory.hosts().collect::<Vec<_>>(), ["a"]);
+        assert_eq!(memory.merge_records(records(vec![record("", 0, 0, 0)])), answered);
+    }
 }

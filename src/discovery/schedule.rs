@@ -112,6 +112,14 @@ mod tests {
     }
 
     #[test]
+    fn a_retry_waits_for_the_floor_and_not_beyond_the_ttl_of_the_other_family() {
+        let [floor, ceiling, short, long] = [5, 60, 1, 40].map(Duration::from_secs);
+        next_s(&mut Schedule::new(floor, ceiling, short), FAILED, 5);
+        let half = MergeOutcome { miss: Some(Miss::ServFail), ..answered(10) };
+        next_s(&mut Schedule::new(floor, ceiling, long), half, 10);
+    }
+
+    #[test]
     fn many_failures_do_not_overflow() {
         let mut schedule = schedule();
         schedule.misses = u32::MAX;

@@ -158,3 +158,72 @@ impl Aggregator {
         self.status.send_replace(all);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::discovery::settings::DnsSource;
+    use tokio::time::Instant;
+
+    fn target(last: u8) -> Target {
+        Target::plain(std::net::SocketAddr::from(([127, 0, 0, last], 1883)).into())
+    }
+
+    /// Two names of backups with weight 3, which have no answer yet.
+    fn aggregator() -> (Aggregator, mpsc::Receiver<PoolEvent>) {
+        let one = |name: &str| NameState {
+            name: NamedSource {
+                source: DnsSource::Addresses { name: name.into(), port: 1, ipv4: true, ipv6: true },
+                weight: 3,
+                max_connections: Some(9),
+                is_backup: true,
+                is_endpoint: true,
+            },
+            answer: None,
+            status: Status::default(),
+        };
+        let (events, received) = mpsc::channel(8);
+        let aggregator = Aggregator {
+            pool: "test".to_owned(),
+            names: vec![one("a.test"), one("b.test")],
+            fixed: Vec::new(),
+            published: PublishedEndpoints::default(),
+            waits_for_all: true,
+            events,
+            status: watch::channel(Status::default()).0,
+        };
+        (aggregator, received)
+    }
+
+    #[tokio::test]
+    async fn the_list_waits_for_every_name_and_each_broker_has_the_settings_of_its_entry() {
+        let (mut aggregator, mut events) = aggregator();
+        // Worse than what the name would give it, so that it does not win as the better duplicate.
+        let fixed = Target { priority: 1, ..target(1) };
+        aggregator.fixed = vec![fixed.clone()];
+        aggregator.names[0].answer = Some(Arc::new(vec![target(1), target(2)]));
+        aggregator.publish().await;
+        assert!(events.try_recv().is_err(), "the brokers of the other name would drain");
+
+        aggregator.names[1].status.last_error = Some("SERVFAIL".to_owned());
+        aggregator.publish().await;
+        let Ok(PoolEvent::Resolved(targets)) = events.try_recv() else { panic!("no list") };
+        let (max_connections, domain) = (Some(9), "a.test".to_owned());
+        let named = Target { weight: 3, priority: 1, max_connections, domain, ..target(2) };
+        assert_eq!(targets, [fixed, named]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_status_has_the_oldest_times_and_the_look_ups_of_all_names() {
+        let (mut aggregator, _events) = aggregator();
+        let early = Instant::now();
+        for (one, at) in aggregator.names.iter_mut().zip([early + Duration::from_secs(1), early]) {
+            (one.status.last_success, one.status.stale_since) = (Some(at), Some(at));
+            one.status.lookups[0] = 2;
+        }
+        aggregator.report();
+        let all = aggregator.status.borrow().clone();
+        assert_eq!([all.last_success, all.stale_since], [Some(early); 2]);
+        assert_eq!(all.lookups[0], 4);
+    }
+}

@@ -99,3 +99,26 @@ fn update(
     }
     kinds
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_replaces_the_last_one_and_a_failed_query_does_not() {
+        use EvacuationKind::{Evacuation, Rebalance, Unknown};
+        let [endpoint, recovered] =
+            ["127.0.0.1:1", "127.0.0.2:1"].map(|address| EndpointId(address.parse().unwrap()));
+        let failed = || Unknown("status 500".to_owned());
+        for (before, found, expected) in [
+            (Evacuation, failed(), Evacuation),
+            (Rebalance, failed(), Rebalance),
+            (Evacuation, Rebalance, Rebalance),
+            (failed(), Evacuation, Evacuation),
+        ] {
+            let before = BTreeMap::from([(endpoint, before), (recovered, Evacuation)]);
+            let after = update("test", &before, vec![(endpoint, found)]);
+            assert_eq!(after, BTreeMap::from([(endpoint, expected)]), "{before:?}");
+        }
+    }
+}

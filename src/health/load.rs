@@ -353,4 +353,11 @@ mod tests {
             assert!(!refused.contains("hunter2"));
         }
     }
+
+    #[test]
+    fn only_the_cpu_use_of_emqx_is_a_percentage() {
+        let load = |name: &str| Measure::Metric(name.into()).load(40.0);
+        assert_eq!(load("emqx_vm_cpu_use"), BrokerLoad::percent(40.0));
+        assert_eq!(load("emqx_vm_run_queue"), BrokerLoad::number(40.0));
+    }
 }

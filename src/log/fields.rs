@@ -163,4 +163,9 @@ pub(super) mod tests {
         });
         assert_eq!(written, "ERROR lost error=\"no route\"\n");
     }
+
+    #[test]
+    fn an_equals_sign_or_a_quote_alone_needs_quotes() {
+        assert_eq!(["a=b", "a\"b", "a/b"].map(is_one_word), [false, false, true]);
+    }
 }

@@ -435,6 +435,8 @@ mod tests {
         listeners.retain(&[]);
         assert_eq!(listeners.totals().len(), 1, "a connection is open");
         near.open.sub(1);
+        listeners.retain(&["mqtt"]);
+        assert_eq!(listeners.totals().len(), 1, "it is configured");
         listeners.retain(&[]);
         assert!(listeners.totals().is_empty());
         assert_eq!((bytes(true), bytes(false)), ([10, 0], [0, 7]), "a counter does not decrease");

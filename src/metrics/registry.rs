@@ -77,6 +77,7 @@ impl Metrics {
 
 #[cfg(test)]
 mod tests {
+    use super::super::tally::tls_index;
     use super::super::{Families, plain_text};
     use super::*;
     use crate::close_reason::CloseReason;
@@ -177,5 +178,48 @@ mod tests {
         assert!(series.contains_key("tidegate_spread_ratio{pool=\"one\"}"));
         assert!(series.contains_key("tidegate_spread_ratio{pool=\"two\"}"));
         assert!(!series.contains_key("tidegate_spread_ratio{pool=\"broken\"}"));
+    }
+
+    #[test]
+    fn each_tally_is_in_the_series_that_names_it() {
+        let registry = Metrics::new("1", "", "lb-1");
+        let one = registry.listeners.for_zone("mqtt", "emqx", true, 0);
+        let negotiated = |version, group| &one.tls_negotiated[tls_index(version, group)];
+        let (known, unknown) = (negotiated("TLSv1.2", "P-256"), negotiated("TLSv1.3", "X448"));
+        let rows = [
+            (&one.bytes_from_clients, "client_received_bytes_total", ""),
+            (&one.bytes_to_clients, "client_sent_bytes_total", ""),
+            (&one.open, "connections_open", ""),
+            (&one.joined, "connections_joined", ""),
+            (&one.handed_over, "connections_handed_over_total", ""),
+            (&one.silent_drops, "silent_drops_total", ""),
+            (&one.accept_errors, "accept_errors_total", ""),
+            (&one.retries, "connect_retries_total", ""),
+            (&one.packets_delayed, "packets_delayed_total", ""),
+            (&one.packets_excused, "packets_excused_total", ""),
+            (&one.connects[0], "connects_total", r#",version="3.1""#),
+            (&one.connects[2], "connects_total", r#",version="5.0""#),
+            (&one.tls_full, "tls_handshakes_total", r#",kind="full""#),
+            (&one.tls_resumed, "tls_handshakes_total", r#",kind="resumed""#),
+            (&one.tls_waiting, "tls_handshakes_waiting", ""),
+            (&one.tls_wasted, "tls_handshakes_wasted_total", ""),
+            (known, "tls_negotiated_total", r#",version="TLSv1.2",group="P-256""#),
+            (unknown, "tls_negotiated_total", r#",version="TLSv1.3",group="other""#),
+            (&one.ws_frames, "websocket_frames_total", ""),
+            (&one.ws_pings_received, "websocket_pings_total", r#",from="client""#),
+            (&one.ws_pings_sent, "websocket_pings_total", r#",from="tidegate""#),
+        ];
+        for ((tally, ..), count) in rows.iter().zip(1..) {
+            tally.add(count);
+        }
+        one.observe_join(std::time::Duration::from_secs(1));
+        let text = registry.encode();
+        let has = |line: &str| assert!(text.contains(&format!("\ntidegate_{line}\n")), "{line}");
+        for (tally, name, labels) in rows {
+            has(&format!("{name}{{listener=\"mqtt\"{labels}}} {}", tally.get()));
+        }
+        has(r#"zone_bytes_total{pool="emqx",zone="own",direction="to_brokers"} 1"#);
+        has(r#"zone_bytes_total{pool="emqx",zone="own",direction="from_brokers"} 2"#);
+        has(r#"join_duration_seconds_bucket{le="1.0",listener="mqtt"} 1"#);
     }
 }

@@ -270,3 +270,92 @@ fn log_unreachable(before: Option<&NameAnswer>, answer: &NameAnswer) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tidegate_tier::name::answer::Fitness;
+
+    /// Its public address is 203.0.113.5.
+    fn instance(test: &str) -> Config {
+        let text = r#"
+            name_server = { zone = "mqtt.example", addresses = ["127.0.0.1"], name_servers = ["lb-1.example"] }
+            [[listeners]]
+            bind = "127.0.0.1:1883"
+            [pools.emqx]
+            endpoints = ["127.0.0.1:1884"]
+        "#;
+        let path = std::env::temp_dir().join(format!("tidegate-{test}-{}", std::process::id()));
+        std::fs::write(&path, text).unwrap();
+        let mut config = crate::config::load(&path).unwrap();
+        std::fs::remove_file(path).unwrap();
+        config.name_server.as_mut().unwrap().addresses = vec![[203, 0, 113, 5].into()];
+        config
+    }
+
+    #[test]
+    fn other_members_are_expected_unless_every_seed_is_this_instance() {
+        let mut config = instance("own-seeds");
+        assert!(!has_other_seeds(&config));
+        let host = |host: &str, port| Seed::Host { host: host.to_owned(), port };
+        for (bind, seed, is_other) in [
+            ("10.0.0.5:7946", host("10.0.0.5", 7946), false),
+            ("10.0.0.5:7946", host("127.0.0.1", 7946), true),
+            ("0.0.0.0:7946", host("127.0.0.1", 7946), false),
+            ("0.0.0.0:7946", host("127.0.0.1", 7947), true),
+            ("0.0.0.0:7946", host("203.0.113.5", 7946), false),
+            ("0.0.0.0:7946", host("203.0.113.6", 7946), true),
+            ("0.0.0.0:7946", host("lb-1.example", 7946), true),
+            ("0.0.0.0:7946", Seed::Srv("_gossip._udp.example".into()), true),
+        ] {
+            config.cluster = Some(crate::cluster::Settings {
+                id: String::new(),
+                bind: bind.parse().unwrap(),
+                advertise: Some(([192, 0, 2, 1], 7000).into()),
+                seeds: vec![host("192.0.2.1", 7000), seed.clone()],
+                keys: Vec::new(),
+                keys_file: "gossip.keys".into(),
+                interval: Duration::from_secs(2),
+            });
+            assert_eq!(has_other_seeds(&config), is_other, "{bind} {seed:?}");
+        }
+    }
+
+    #[test]
+    fn the_published_ports_are_those_on_the_public_addresses_and_behind_nat_all() {
+        let mut config = instance("client-ports");
+        let listener = config.listeners.remove(0);
+        let mut ports = |binds: &str| {
+            config.listeners.clear();
+            for bind in binds.split(' ') {
+                let mut listener = listener.clone();
+                listener.bind = bind.parse().unwrap();
+                config.listeners.push(listener);
+            }
+            client_ports(&config, &[[203, 0, 113, 5].into()])
+        };
+        assert_eq!(ports("203.0.113.5:1 10.0.0.5:2 [::]:3"), [(false, 1), (true, 3)]);
+        assert_eq!(ports("10.0.0.5:2 0.0.0.0:0"), [(false, 2)]);
+        let many: Vec<_> = (1..=PORTS_MAX + 1).map(|port| format!("0.0.0.0:{port}")).collect();
+        assert_eq!(ports(&many.join(" ")).len(), PORTS_MAX);
+    }
+
+    #[test]
+    fn only_other_members_that_serve_this_zone_are_checked() {
+        for (id, state, zone, is_ready, count) in [
+            ("other", MemberState::Alive, 1, true, 1),
+            ("other", MemberState::Indirect, 1, true, 1),
+            ("own", MemberState::Alive, 1, true, 0),
+            ("other", MemberState::Leaving, 1, true, 0),
+            ("other", MemberState::Lost, 1, true, 0),
+            ("other", MemberState::Alive, 2, true, 0),
+            ("other", MemberState::Alive, 1, false, 0),
+        ] {
+            let (addresses, ports) = (vec![[192, 0, 2, 1].into()], vec![(false, 1883)]);
+            let report = NameReport { zone, addresses, ports, is_ready, ..NameReport::default() };
+            let (report, fitness) = (Some(report), Fitness::Serves);
+            let members = [NameMember { id: id.into(), state, connections: 0, report, fitness }];
+            assert_eq!(sockets_to_check(&members, "own", 1).len(), count, "{members:?}");
+        }
+    }
+}

@@ -56,4 +56,11 @@ mod tests {
         drop(listener);
         assert_eq!(connect(addr).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_round_without_sockets_still_pauses() {
+        let began = tokio::time::Instant::now();
+        assert!(round(Vec::new()).await.is_empty());
+        assert!(began.elapsed() >= INTERVAL);
+    }
 }

@@ -81,3 +81,20 @@ impl metrics::Collector for ConfigDrift {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_file_differs_since_the_first_check_that_found_it_so() {
+        let (drift, start) = (ConfigDrift::default(), now());
+        for (differs, since_s) in [(true, Some(0)), (true, Some(0)), (false, None), (true, Some(3))]
+        {
+            drift.set(differs);
+            assert_eq!(drift.since().map(|since| (since - start).as_secs()), since_s);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+}

@@ -65,6 +65,7 @@ fn without(mut settings: Value, own: &[&str]) -> u64 {
 #[cfg(test)]
 mod tests {
     use crate::running::fingerprint::*;
+    use crate::running::test_setup::config_with;
 
     /// Members of the same release compare fingerprints, so a new key must not change the fingerprint of files that do not contain it.
     #[test]
@@ -86,5 +87,41 @@ health = { probe = "tcp", interval = "1h" }
         let config = crate::config::load(&path).unwrap();
         std::fs::remove_file(path).unwrap();
         assert_eq!(fingerprint(&config), "6d5999d636e4185b");
+    }
+
+    #[test]
+    fn instances_differ_in_brokers_and_balancing_but_not_in_settings_of_their_own() {
+        let of = |keys: &str| fingerprint(&config_with("", keys));
+        for (keys, differs) in [
+            ("endpoints = ['192.0.2.1:1884']", true),
+            ("policy = 'round-robin'", true),
+            ("pending_max = 7", true),
+            ("health.interval = '5s'", false),
+            ("tls.verify = false", false),
+            ("source_addresses = ['192.0.2.9']", false),
+            ("level.rate = 7", false),
+            ("empty_vanished_after = '10s'", false),
+        ] {
+            assert_eq!(of(keys) != of(""), differs, "{keys}");
+        }
+        let load = "load.url = 'https://{address}:18084/stats'\nload.tls.verify = false";
+        assert_eq!(of(load), of(&format!("{load}\nload.tls.server_name = 'a.test'")));
+    }
+
+    #[test]
+    fn listeners_differ_in_ports_rules_and_zone_but_not_in_names_and_addresses() {
+        let zone = "[name_server]\nzone = 'mqtt.example.com'\naddresses = ['192.0.2.9']\n\
+                    name_servers = ['lb.example.org']";
+        let of = |keys: &str, zone: &str| listeners_fingerprint(&config_with(keys, zone), "one");
+        for (keys, other_zone, differs) in [
+            ("bind = '0.0.0.0:1885'", zone, true),
+            ("max_connections = 7", zone, true),
+            ("", zone.replace("mqtt.", "other.").as_str(), true),
+            ("bind = '192.0.2.9:1883'", zone, false),
+            ("name = 'devices'", zone, false),
+            ("", zone.replace("2.9", "2.8").as_str(), false),
+        ] {
+            assert_eq!(of(keys, other_zone) != of("", zone), differs, "{keys} {other_zone}");
+        }
     }
 }

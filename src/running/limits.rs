@@ -155,6 +155,7 @@ pub(crate) fn worker_count(config: &Config) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::running::test_setup::config_with;
 
     #[test]
     fn the_descriptor_table_is_enlarged_in_advance() {
@@ -163,5 +164,31 @@ mod tests {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).unwrap();
         assert!(size.trim().parse::<u64>().unwrap() >= descriptors_max().min(1 << 17), "{size}");
+    }
+
+    #[test]
+    fn a_connection_takes_two_of_the_descriptors_that_are_not_reserved() {
+        // 256 are reserved, or 220 and three for each worker; and one for each of the two brokers.
+        for (workers, configured, descriptors, expected) in [
+            (1, 0, 1258, 500),
+            (1, 0, 1257, 499),
+            (1, 499, 1258, 499),
+            (1, 501, 1258, 500),
+            (1, 0, 100, 1),
+            (100, 0, 1522, 500),
+        ] {
+            let keys = format!(
+                "[instance]\nworkers = {workers}\n[limits]\nmax_connections = {configured}"
+            );
+            assert_eq!(connections_with(descriptors, &config_with("", &keys)), expected, "{keys}");
+        }
+    }
+
+    #[test]
+    fn a_reload_changes_the_limits_of_connections_and_buffers() {
+        let config = |keys| config_with("", &format!("[instance]\nworkers = 1\n[limits]\n{keys}"));
+        let limits = ResourceLimits::of(&config(""), 1);
+        limits.change(&config("max_connections = 7\nbuffers_max = '1MiB'"));
+        assert_eq!((limits.connection_limit.max(), limits.buffers.max()), (7, 1 << 20));
     }
 }

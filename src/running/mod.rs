@@ -29,4 +29,6 @@ pub(crate) mod own_sockets;
 pub(crate) mod phase;
 pub(crate) mod pool_set;
 pub(crate) mod pools;
+#[cfg(test)]
+pub(crate) mod test_setup;
 pub(crate) mod tier;

@@ -332,3 +332,139 @@ fn shared_probing(config: &Config, settings: &PoolConfig) -> Option<ProberSet> {
     let own = config.instance.name.clone();
     shared.then(|| ProberSet::new(own, [], settings.health.probers))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::running::test_setup::{CLUSTER, config_with, dependencies};
+    use parking_lot::Mutex;
+    use std::time::Duration;
+    use tidegate_tier::event::ProbeResult;
+    use tidegate_tier::health::snapshot::EndpointState;
+    use tokio::time::sleep;
+
+    /// Checks that a changed pool has the settings of a new one, and names its parts that have started again. No task gets to run.
+    fn restarted(old: &Config, new: &Config, dns_changed: bool) -> String {
+        let deps = dependencies(old, |_| ProbeResult::Refused);
+        let running = deps.start(old, &old.pools[0]);
+        let (probes, load) = (running.health.subscribe(), running.load.subscribe());
+        let sharing = running.sharing.subscribe();
+        let changed = deps.change(&running, new, &new.pools[0], dns_changed);
+        let in_force = |one: &RunningPool| {
+            let sent = (one.health.borrow().clone(), one.load.borrow().clone());
+            let shown = (one.source(), one.fingerprint, one.listeners);
+            format!("{:?} {sent:?} {:?} {shown:?}", one.pool.settings(), *one.sharing.borrow())
+        };
+        assert_eq!(in_force(&changed), in_force(&deps.start(new, &new.pools[0])));
+        assert!(!changed.discovery_tasks.end.is_cancelled());
+        let parts = [
+            probes.has_changed().unwrap().then_some("probes"),
+            load.has_changed().unwrap().then_some("load"),
+            sharing.has_changed().unwrap().then_some("sharing"),
+            running.discovery_tasks.end.is_cancelled().then_some("discovery"),
+        ];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    }
+
+    #[tokio::test]
+    async fn a_key_that_changes_alone_takes_effect_and_restarts_only_what_uses_it() {
+        let tls = "tls = { verify = false, server_name = 'a.test' }";
+        let https = format!("load.url = 'https://{{address}}:18084/stats'\n{tls}");
+        let own_tls = https.replace("\ntls", "\nload.tls");
+        let other = |keys: &str| keys.replace("a.test", "b.test");
+        for (old, new, expected) in [
+            ("", "join_rate = 7", ""),
+            ("", "health.interval = '5s'", "probes"),
+            ("", "proxy_protocol = 'v2'", "probes"),
+            ("", "source_addresses = ['192.0.2.9']", "probes"),
+            ("", "transport = 'ws'", "probes"),
+            ("", "health.shared = true", "probes sharing"),
+            ("health.shared = true", "health = { shared = true, probers = 2 }", "probes sharing"),
+            ("", "load = {}", "load"),
+            ("load = {}", "load.interval = '9s'", "load"),
+            ("", tls, "probes"),
+            (tls, other(tls).as_str(), "probes"),
+            (https.as_str(), https.as_str(), ""),
+            (https.as_str(), other(&https).as_str(), "probes load"),
+            (own_tls.as_str(), other(&own_tls).as_str(), "load"),
+            ("", "endpoints = ['192.0.2.3:1884']", "discovery"),
+            ("", "discover = 'dns+a://brokers.test:1884'", "discovery"),
+        ] {
+            let [one, two] = [old, new].map(|keys| config_with("", &format!("{keys}\n{CLUSTER}")));
+            assert_eq!(restarted(&one, &two, false), expected, "{old} -> {new}");
+            assert_eq!(restarted(&two, &one, false), expected, "{new} -> {old}");
+        }
+    }
+
+    #[tokio::test]
+    async fn other_name_servers_restart_only_the_discovery_of_names() {
+        let fixed = config_with("", "");
+        let named = config_with("", "discover = 'dns+a://brokers.test:1884'");
+        assert_eq!(restarted(&fixed, &fixed, true), "");
+        assert_eq!(restarted(&named, &named, false), "");
+        assert_eq!(restarted(&named, &named, true), "discovery");
+    }
+
+    #[tokio::test]
+    async fn probes_use_the_websocket_path_of_the_pool_or_else_that_of_its_listener() {
+        let (listener, ws) = ("protocol = 'mqtt-ws'\nws.path = '/clients'", "transport = 'ws'");
+        let chain =
+            "fallback = 'two'\n[pools.two]\nendpoints = ['192.0.2.3:1884']\ntransport = 'ws'";
+        for (listener, pool, expected) in [
+            (listener, "", None),
+            ("", ws, Some("/mqtt")),
+            (listener, ws, Some("/clients")),
+            (listener, "transport = 'ws'\nws.path = '/own'", Some("/own")),
+            (listener, chain, Some("/clients")),
+        ] {
+            let config = config_with(listener, pool);
+            let probes = probe_settings(&config, config.pools.last().unwrap());
+            assert_eq!(probes.websocket.as_deref(), expected, "{listener} {pool}");
+        }
+        assert_eq!(restarted(&config_with("", ws), &config_with(listener, ws), false), "probes");
+    }
+
+    #[test]
+    fn probes_are_shared_only_in_a_cluster_and_on_request() {
+        let keys = "health = { shared = true, probers = 2 }";
+        let two = ProberSet::new("host".to_owned(), [], 2);
+        for (keys, cluster, expected) in
+            [(keys, CLUSTER, Some(two)), (keys, "", None), ("", CLUSTER, None)]
+        {
+            let config = config_with("", &format!("{keys}\n{cluster}"));
+            assert_eq!(shared_probing(&config, &config.pools[0]), expected, "{keys} {cluster}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reload_of_rise_or_fall_alone_changes_how_many_probes_decide() {
+        let first = EndpointId(([192, 0, 2, 1], 1884).into());
+        for (keys, fall, rise) in [("health.fall = 6", 6, 2), ("health.rise = 5", 3, 5)] {
+            let (old, new) = (config_with("", ""), config_with("", keys));
+            // Whether the first broker is down, and its probes since that has changed.
+            let broker = Arc::new(Mutex::new((false, 0)));
+            let probed = Arc::clone(&broker);
+            let deps = dependencies(&old, move |endpoint| {
+                let mut probed = probed.lock();
+                probed.1 += u32::from(endpoint == first);
+                let fails = probed.0 && endpoint == first;
+                if fails { ProbeResult::Refused } else { ProbeResult::Up(Duration::from_millis(1)) }
+            });
+            let running = deps.start(&old, &old.pools[0]);
+            sleep(Duration::from_secs(10)).await;
+            let running = deps.change(&running, &new, &new.pools[0], false);
+            sleep(Duration::from_secs(10)).await;
+            let snapshot = running.pool.snapshot();
+            for (is_down, expected) in [(true, fall), (false, rise)] {
+                *broker.lock() = (is_down, 0);
+                let is_noticed = async {
+                    while (snapshot.borrow().endpoints[0].state == EndpointState::Down) != is_down {
+                        sleep(Duration::from_millis(20)).await;
+                    }
+                };
+                tokio::time::timeout(Duration::from_secs(30), is_noticed).await.unwrap();
+                assert_eq!(broker.lock().1, expected, "{keys}, down: {is_down}");
+            }
+        }
+    }
+}

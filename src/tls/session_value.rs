@@ -86,4 +86,28 @@ mod tests {
             assert!(!is_valid_at(other, 0, &none));
         }
     }
+
+    #[test]
+    fn a_session_lasts_to_the_last_second_of_the_certificate_and_of_each_ca() {
+        use crate::tls::testing::{IN_2027, certificate};
+        let prefixed = |bytes: &[u8]| {
+            [&u32::try_from(bytes.len()).unwrap().to_be_bytes()[1..], bytes].concat()
+        };
+        let now = IN_2027.cast_signed();
+        // Seconds left: of the client's certificate, its intermediate, and the CA of each.
+        for (left, expected) in [
+            ([0, 0, 0, 0], true),
+            ([-1, 0, 0, 0], false),
+            ([0, -1, 0, 0], true),
+            ([0, 0, -1, 0], false),
+            ([0, 0, 0, -1], false),
+        ] {
+            let own = certificate("device", now - 100, now + left[0]);
+            let sent = certificate("intermediate", now - 100, now + left[1]);
+            let chain = [prefixed(&own.der), prefixed(&sent.der)].concat();
+            let session = [vec![0, 3, 4, 19, 1, 0, 1, 1], prefixed(&chain)].concat();
+            let ends = BTreeMap::from([(own.issuer, now + left[2]), (sent.issuer, now + left[3])]);
+            assert_eq!(is_valid_at(&session, IN_2027, &ends), expected, "{left:?}");
+        }
+    }
 }

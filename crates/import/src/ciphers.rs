@@ -101,6 +101,8 @@ mod tests {
             ("HIGH:!aNULL:!MD5", Ok(6)),
             ("HIGH:!RSAPSK:!kECDHEPSK:!DSA:!aGOST:!TLSv1.1", Ok(6)),
             ("HIGH:!AES128", Ok(4)),
+            ("HIGH:ECDHE", Ok(6)),
+            ("AES128:+AES256:@STRENGTH:@SECLEVEL=2", Ok(2)),
             ("!AES128:HIGH:!RSA:!SHA256", Ok(4)),
             ("ALL:-AES:AES256", Ok(4)),
             ("ECDHE+AESGCM:!DSS", Ok(4)),

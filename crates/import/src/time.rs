@@ -92,6 +92,7 @@ mod tests {
             ("1h30m", Some("1h30m")),
             ("250ms", Some("250ms")),
             ("1M", Some("30d")),
+            ("1y 1w 1d 5s", Some("373d5s")),
             ("s", None),
         ] {
             assert_eq!(nginx(text).map(format).as_deref(), expected, "{text}");

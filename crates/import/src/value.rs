@@ -227,4 +227,23 @@ mod tests {
             r#"{ tls = { cert = "a \"b\"\u000A\\", key = "k" }, "*.example" = 5, empty = [] }"#
         );
     }
+
+    /// The ranges are those of `docs/configuration.md`.
+    #[test]
+    fn a_duration_becomes_the_nearest_that_its_key_allows_and_zero_is_no_limit() {
+        for (path, expected) in [
+            ("connect_timeout", ["10ms", "1m", "1m"]),
+            ("health.interval", ["50ms", "1h", "1h"]),
+            ("idle_timeout", ["1s", "30d", "0s"]),
+            ("tcp_keepalive", ["1s", "1d", "1d"]),
+            ("preface_timeout", ["100ms", "5m", "5m"]),
+        ] {
+            let written = [1, u64::MAX, 0].map(|milliseconds| {
+                let mut table = TomlTable::default();
+                table.set_time(path, Some(milliseconds));
+                table.get(path).and_then(TomlValue::text).unwrap().to_owned()
+            });
+            assert_eq!(written, expected, "{path}");
+        }
+    }
 }

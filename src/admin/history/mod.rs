@@ -390,4 +390,63 @@ mod tests {
         record_step(&history, 1, vec![report(200, 1, &[])]);
         assert_eq!(history.view("lb-1", MINUTE).endpoints.len(), 1);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_series_of_the_instance_has_the_unit_of_its_name() {
+        let cpu = Duration::from_millis(2500);
+        let mut counts =
+            InstanceCounts { accepted: 30, bytes: 20_480, cpu, ..InstanceCounts::default() };
+        counts.closed.0[CloseReason::NoEndpoint as usize] = 5;
+        counts.closed.0[CloseReason::EndpointClosed as usize] = 7;
+        let gauges = InstancePoint { steps: 1, memory_kb: 3072, ..InstancePoint::default() };
+        let point = counts.since(&InstanceCounts::default(), gauges);
+        let history = MetricHistory::default();
+        history.0.lock().record_step(Instant::now(), point, std::iter::empty());
+        let expected = InstanceHistory {
+            instance: "lb-1".into(),
+            connections: vec![Some(0)],
+            connects_per_s: vec![Some(3.0)],
+            refused_per_s: vec![Some(0.5)],
+            bytes_per_s: vec![Some(2048)],
+            cpu_percent: vec![Some(25.0)],
+            memory_mb: vec![Some(3)],
+        };
+        let view = history.view("lb-1", HistoryQuery { span: STEP, points: 1 });
+        assert_eq!(view.instances, [expected]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_view_covers_its_span_in_the_finest_steps_that_its_points_allow() {
+        let history = MetricHistory::default();
+        for (span_s, points, expected) in [
+            (1, 120, (10, 1)),
+            (100, 4, (30, 4)),
+            (3600, 1440, (10, 360)),
+            (3601, 1440, (60, 61)),
+            (86_400, 120, (720, 120)),
+        ] {
+            let query = HistoryQuery { span: Duration::from_secs(span_s), points };
+            let view = history.view("lb-1", query);
+            assert_eq!((view.step_s, view.instances[0].connections.len()), expected, "{span_s}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_broker_displaces_only_the_one_that_has_been_gone_the_longest() {
+        let history = MetricHistory::default();
+        record_step(&history, 1, (0..128).map(|last| report(last, 1, &[])).collect());
+        let has = |last: u8| {
+            let view = history.view("lb-1", MINUTE);
+            view.endpoint("emqx", &format!("10.0.0.{last}:1883")).is_some()
+        };
+        for (absent, expected) in [
+            (&[5][..], [true, true, false]),
+            (&[3, 5, 200], [true, true, false]),
+            (&[3, 5], [true, false, true]),
+        ] {
+            let present = [200].into_iter().chain(0..128).filter(|last| !absent.contains(last));
+            record_step(&history, 1, present.map(|last| report(last, 1, &[])).collect());
+            assert_eq!([3, 5, 200].map(has), expected, "{absent:?}");
+        }
+    }
 }

@@ -165,3 +165,51 @@ pub(crate) fn per_second(count: f64, steps: u32) -> Option<f64> {
     let seconds = f64::from(steps) * STEP.as_secs_f64();
     (steps > 0).then(|| (1000.0 * count / seconds).round() / 1000.0)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn broker([steps, connections, connects]: [u32; 3], ms: [u16; 2]) -> EndpointPoint {
+        let latency = ConnackLatency { median_ms: ms[0], p99_ms: ms[1] };
+        EndpointPoint { steps, connections, connects, failures: 2 * connects, latency }
+    }
+
+    #[test]
+    fn a_longer_point_has_sums_of_counts_means_of_gauges_and_the_worst_percentile() {
+        let instance = |steps, connections, times: u32| InstancePoint {
+            steps,
+            connections,
+            connects: times,
+            refused: 2 * times,
+            kilobytes: 3 * times,
+            cpu_ms: 4 * times,
+            memory_kb: 2 * connections,
+        };
+        let points = [instance(1, 10, 1), InstancePoint::default(), instance(3, 50, 6)];
+        assert_eq!(InstancePoint::merged(&points), instance(4, 40, 7));
+        // The median is that of most clients, not of most steps.
+        let points = [
+            broker([1, 10, 9], [30, 40]),
+            EndpointPoint::default(),
+            broker([1, 11, 1], [5, 900]),
+            broker([1, 11, 1], [6, 7]),
+        ];
+        assert_eq!(EndpointPoint::merged(&points), broker([3, 11, 11], [30, 900]));
+    }
+
+    #[test]
+    fn another_process_reads_each_number_of_a_point_into_its_field() {
+        fn read_and_written<P: Point>(numbers: &[u64]) -> P {
+            let (mut rest, mut written) = (numbers.iter().copied(), Vec::new());
+            let point = P::read(&mut || rest.next()).unwrap();
+            point.write(&mut |number| written.push(number));
+            assert_eq!(written, numbers);
+            point
+        }
+        let point: InstancePoint = read_and_written(&[1, 2, 3, 4, 5, 6, 7]);
+        assert_eq!([point.connects, point.refused, point.kilobytes, point.cpu_ms], [3, 4, 5, 6]);
+        assert_eq!(broker([1, 2, 3], [0, 8]), read_and_written(&[1, 2, 3, 6, 1, 9]));
+        assert_eq!(EndpointPoint::default(), read_and_written(&[0; 6]));
+    }
+}

@@ -200,4 +200,63 @@ mod tests {
         assert_eq!(ends.refused_by("emqx", broker), [login]);
         assert_eq!(ends.dropped(), [("b".to_owned(), 1)]);
     }
+
+    /// A client that no broker has served, and whose attempts the brokers closed a second ago.
+    fn stranger(number: usize) -> ClientEnd {
+        ClientEnd {
+            client: number.to_string(),
+            pool: "emqx".into(),
+            broker: None,
+            connack: None,
+            reason: CloseReason::ConnectFailed,
+            ago: Duration::from_secs(1),
+            was_served: false,
+            failure: Some(ConnectFailure::ClosedBeforeConnack),
+        }
+    }
+
+    #[test]
+    fn recent_refusals_are_counted_by_pool_and_cause() {
+        let local = ClientEnd { failure: Some(ConnectFailure::Local), ..stranger(1) };
+        let ends = RecentEnds::of(vec![
+            ClientEnd { ago: RECENT, was_served: true, ..local.clone() },
+            local,
+            ClientEnd { reason: CloseReason::NoEndpoint, ..stranger(2) },
+            ClientEnd { reason: CloseReason::Banned, was_served: true, ..stranger(3) },
+            ClientEnd { pool: "other".into(), was_served: true, ..stranger(4) },
+        ]);
+        assert_eq!((ends.unserved("emqx"), ends.unserved("other")), (2, 1));
+        assert_eq!(ends.local_failures(), 1);
+        assert_eq!(ends.served_before(CloseReason::ConnectFailed), ["4"]);
+    }
+
+    #[test]
+    fn failures_are_blamed_on_clients_only_if_they_are_few_unknown_and_closed_by_brokers() {
+        for (last, expected) in [
+            (stranger(0), true),
+            (stranger(REFUSED_MAX), false),
+            (ClientEnd { was_served: true, ..stranger(0) }, false),
+            (ClientEnd { failure: Some(ConnectFailure::Refused), ..stranger(0) }, false),
+        ] {
+            let ends = RecentEnds::of((0..REFUSED_MAX).map(stranger).chain([last]).collect());
+            assert_eq!(ends.are_failures_of_strangers(), expected);
+        }
+    }
+
+    #[test]
+    fn many_refused_strangers_do_not_displace_a_client_that_was_served() {
+        let broker = EndpointId(([10, 0, 0, 1], 1883).into());
+        let refused = |number| ClientEnd {
+            broker: Some(broker),
+            connack: Some(5),
+            reason: CloseReason::ConnectRefused,
+            ..stranger(number)
+        };
+        let served = ClientEnd { was_served: true, ago: RECENT / 2, ..refused(0) };
+        let all = [served].into_iter().chain((1..=NAMES_MAX).map(refused));
+        let ends = RecentEnds::of(all.collect());
+        let logins = ends.refused_by("emqx", broker);
+        assert_eq!((logins.len(), &*logins[NAMES_MAX - 1].client), (NAMES_MAX, "0"));
+        assert!(ends.refused_by("other", broker).is_empty());
+    }
 }

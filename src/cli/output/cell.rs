@@ -107,4 +107,11 @@ mod tests {
         values.sort_by_key(by_address);
         assert_eq!(values.map(plain), ["10.0.0.9:1", "10.0.0.10:1", "[::1]:1", "-", "x"]);
     }
+
+    #[test]
+    fn a_duration_has_its_two_largest_units() {
+        let spans = [59, 61, 3_599, 3_720, 86_399, 93_600].map(span);
+        let expected = ["59 s", "1 min 1 s", "59 min 59 s", "1 h 2 min", "23 h 59 min", "1 d 2 h"];
+        assert_eq!(spans, expected);
+    }
 }

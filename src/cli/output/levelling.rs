@@ -49,3 +49,26 @@ pub(super) fn uneven(pool: &PoolView) -> String {
         "{count} connections are above their brokers' shares: `tidegate level {name}` moves them\n"
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pool(above: u64, all: u64) -> PoolView {
+        let level = Some(LevelView { connections: above, rate: 4, obstacle: None });
+        PoolView { name: "a".into(), cluster_connections: all, level, ..PoolView::default() }
+    }
+
+    #[test]
+    fn a_dry_run_says_how_many_would_move_and_rounds_the_time_up() {
+        assert_eq!(level_line(&pool(0, 30)), "pool a is level\n");
+        assert_eq!(level_line(&pool(9, 30)), "pool a: 9 of 30 connections would move, in 3 s\n");
+    }
+
+    #[test]
+    fn levelling_is_suggested_from_ten_connections_and_five_percent() {
+        for (above, all, expected) in [(9, 20, false), (10, 200, true), (10, 201, false)] {
+            assert_eq!(!uneven(&pool(above, all)).is_empty(), expected, "{above} of {all}");
+        }
+    }
+}

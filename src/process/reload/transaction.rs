@@ -166,6 +166,7 @@ fn changed_secrets(old: &Config, new: &Config) -> Vec<ChangeView> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::running::test_setup::{CLUSTER, config_with};
 
     /// A misspelt or renamed key would match no change, and a reload would accept it without effect.
     #[test]
@@ -174,5 +175,51 @@ mod tests {
         for key in FIXED {
             assert!(declared.iter().any(|declaration| declaration.path == key), "{key}");
         }
+    }
+
+    /// The list is that of docs/operations.md.
+    #[test]
+    fn only_the_identity_and_the_threads_of_an_instance_need_a_restart() {
+        let instance = |key| format!("{CLUSTER}\n[instance]\n{key}");
+        let old = config_with("", CLUSTER).redacted_json();
+        for (keys, is_refused) in [
+            (instance("name = 'other'"), true),
+            (instance("workers = 7"), true),
+            (instance("state_dir = '/state'"), true),
+            (instance("handover = '/next.sock'"), true),
+            (instance("sandbox = true"), true),
+            (String::new(), true),
+            (format!("{CLUSTER}\nid = 'other'"), true),
+            (format!("{CLUSTER}\nadvertise = '127.0.0.2:7946'"), true),
+            (CLUSTER.replace("7946", "7947"), true),
+            (instance("watch_files = true"), false),
+            (instance("handover_drain = '1m'"), false),
+            (format!("{CLUSTER}\nseeds = ['127.0.0.2:7946']"), false),
+        ] {
+            let changes = config::differences(&old, &config_with("", &keys).redacted_json());
+            assert_eq!(changes.iter().any(needs_restart), is_refused, "{keys}: {changes:?}");
+        }
+    }
+
+    #[test]
+    fn a_secret_that_changes_alone_is_named_among_the_changes() {
+        let probe = "health = { probe = 'mqtt', password = 'A.secret' }";
+        let rewrite = "name = 'mqtt'\nmqtt.rewrite = { username = 'a', password = 'A.secret' }";
+        let write_token = "[admin]\ntoken_file = 'Q.secret'\nwrite_token_file = 'A.secret'";
+        for (listener, rest, key) in [
+            ("", "[admin]\ntoken_file = 'A.secret'", "admin.token_file"),
+            ("", write_token, "admin.write_token_file"),
+            ("", CLUSTER, "cluster.keys_file"),
+            ("", probe, "pools.one.health.password"),
+            (rewrite, "", "listeners.mqtt.mqtt.rewrite.password"),
+        ] {
+            let old = config_with(listener, rest);
+            let new = config_with(&listener.replace("A.", "E."), &rest.replace("A.", "E."));
+            let named = ChangeView { key: key.to_owned(), from: None, to: None };
+            assert_eq!(changed_secrets(&old, &new), [named]);
+            assert!(changed_secrets(&old, &old).is_empty(), "{key}");
+        }
+        let other_probe = config_with("", "health.probe = 'mqtt'");
+        assert!(changed_secrets(&config_with("", ""), &other_probe).is_empty());
     }
 }

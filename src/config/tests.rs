@@ -1,0 +1,168 @@
+//! Rules between keys at their boundaries, and settings that are derived from other keys. The wording of messages is left to
+//! `tests/fixtures/config`.
+
+use super::{ConfigError, ConfigErrors, Environment, LoadedConfig, parse};
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+/// A host without files, on which 1256 descriptors are enough for 500 connections, or 499 beside the probe of a broker.
+struct BareHost;
+
+impl Environment for BareHost {
+    fn variable(&self, _: &str) -> Option<String> {
+        None
+    }
+    fn read(&self, _: &Path) -> io::Result<Vec<u8>> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+    fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(Vec::new())
+    }
+    fn host_name(&self) -> String {
+        "lb-1".to_owned()
+    }
+    fn is_folder(&self, _: &Path) -> bool {
+        false
+    }
+    fn now(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH
+    }
+    fn exposed(&self, _: &Path) -> Option<u32> {
+        None
+    }
+    fn is_own_address(&self, ip: IpAddr) -> bool {
+        ip.is_loopback()
+    }
+    fn descriptors_max(&self) -> u64 {
+        1256
+    }
+}
+
+/// Reads one listener and one pool with more keys, which "; " separates. Those of the two begin with `listener.` and `pool.`.
+fn load(keys: &str) -> Result<LoadedConfig, ConfigErrors> {
+    let mut top = vec!["pools.p.endpoints = ['127.0.0.11:1883']".to_owned()];
+    let mut listener = vec!["[[listeners]]", "bind = '127.0.0.1:1883'", "pool = 'p'"];
+    for key in keys.split("; ") {
+        match key.strip_prefix("listener.") {
+            Some(key) => listener.push(key),
+            None => top.push(key.replace("pool.", "pools.p.")),
+        }
+    }
+    let text = [top.join("\n"), listener.join("\n")].join("\n");
+    parse(Path::new("tidegate.toml"), &text, &BareHost)
+}
+
+fn paths(found: &[ConfigError]) -> Vec<&str> {
+    found.iter().map(|one| one.key.as_str()).collect()
+}
+
+/// The keys with the left and with the right value of their `<left|right>`.
+fn both(keys: &str) -> [String; 2] {
+    let (before, rest) = keys.split_once('<').unwrap();
+    let (values, after) = rest.split_once('>').unwrap();
+    let (left, right) = values.split_once('|').unwrap();
+    [left, right].map(|value| format!("{before}{value}{after}"))
+}
+
+const NAME_SERVER: &str = "name_server.zone = 'mqtt.test'; name_server.name_servers = ['lb.test']; \
+                           name_server.addresses = ['127.0.0.1']";
+
+#[test]
+fn the_last_valid_value_is_accepted_and_the_next_is_a_mistake() {
+    let longest = |key, bytes| format!("{key} = '{}<|x>'", "x".repeat(bytes));
+    let mqtt = "pool.health.probe = 'mqtt'";
+    for (keys, path) in [
+        ("bans.flaps = 2; bans.lasts = '1h'; bans.lasts_max = '<3600|3599>s'", "bans.lasts_max"),
+        ("bans.flaps = <2|1>", "bans.flaps"),
+        ("dns.ttl_floor = '5s'; dns.ttl_ceiling = '<5000|4999>ms'", "dns.ttl_ceiling"),
+        ("limits.memory = '<100|101>%'", "limits.memory"),
+        ("limits.memory = '<1|0>%'", "limits.memory"),
+        ("pool.level.above = '<1000|1001>%'", "pools.p.level.above"),
+        ("pool.level.above = '<1|0>%'", "pools.p.level.above"),
+        (
+            "pool.outlier = { ejection = '1m', ejection_max = '<60|59>s' }",
+            "pools.p.outlier.ejection_max",
+        ),
+        ("pool.health.fast_interval = '<2000|2001>ms'", "pools.p.health.fast_interval"),
+        (
+            "pool.health = { probe = 'http', drain_status = <100|99> }",
+            "pools.p.health.drain_status",
+        ),
+        (
+            "pool.health = { probe = 'mqtt', password = 'x', version = <5|4> }",
+            "pools.p.health.username",
+        ),
+        ("listener.protocol = 'tcp'; pool.affinity = '<source|username>'", "pools.p.affinity"),
+        ("listener.protocol = 'tcp'; pool.affinity = '<none|client-id>'", "pools.p.affinity"),
+        (&longest("instance.name", 64), "instance.name"),
+        (&longest("pool.health.routing.topic", 200), "pools.p.health.routing.topic"),
+        (&format!("{mqtt}; {}", longest("pool.health.client_id", 256)), "pools.p.health.client_id"),
+        (&format!("{NAME_SERVER}; name_server.ttl = '<2000|2001>ms'"), "name_server.ttl"),
+        (&format!("{NAME_SERVER}; admin.bind = '127.0.0.1:<54|53>'"), "name_server.bind"),
+    ] {
+        let [valid, invalid] = both(keys);
+        assert_eq!(load(&valid).err(), None, "{valid}");
+        assert_eq!(paths(&load(&invalid).expect_err(&invalid).mistakes), [path], "{invalid}");
+    }
+}
+
+#[test]
+fn the_last_harmless_value_gives_no_warning_and_the_next_gives_one() {
+    let join = "listeners[0].join_timeout";
+    let fallback = "pools.q.endpoints = ['127.0.0.12:1883']; pool.fallback = 'q'";
+    let evacuating = "pool.empty_evacuating_after = '5s'; pool.health";
+    for (keys, path) in [
+        ("drain = { delay = '3s', grace = '7s', timeout = '<10001|10000>ms' }", "drain.timeout"),
+        ("dns.retry = '<60|61>s'", "dns.retry"),
+        ("limits.handshakes_max = <16|17>", "limits.handshakes_max"),
+        ("limits.max_connections = <499|500>", "limits.max_connections"),
+        (
+            "limits.max_connections = 9; listener.max_connections = <9|10>",
+            "listeners[0].max_connections",
+        ),
+        (
+            "listener.max_connections = 9; listener.max_connections_per_address = <9|10>",
+            "listeners[0].max_connections_per_address",
+        ),
+        ("pool.health.timeout = '<2000|2001>ms'", "pools.p.health.timeout"),
+        ("listener.join_timeout = '<2000|1999>ms'", join),
+        ("pool.connack_timeout = '<18000|18001>ms'", join),
+        ("pool.connack_timeout = '30s'; pool.attempts_max = <1|2>", join),
+        ("pool.connack_timeout = '30s'; listener.protocol = '<tcp|mqtt>'", join),
+        (
+            "listener.idle = 'strict'; listener.keep_alive_factor = 1.0; listener.keep_alive_slack = '<30|29>s'",
+            "listeners[0].keep_alive_factor",
+        ),
+        ("pool.fallback_rate = <20|21>", "pools.p.fallback_rate"),
+        (&format!("{fallback}; pool.fallback_after = '<19999|20000>ms'"), "pools.p.fallback_after"),
+        (&format!("{NAME_SERVER}; name_server.ttl = '<53|54>s'"), "name_server.ttl"),
+        (
+            &format!("{evacuating} = {{ probe = 'mqtt', version = <5|4> }}"),
+            "pools.p.empty_evacuating_after",
+        ),
+        (
+            &format!("{evacuating} = {{ probe = 'http', drain_status = <503|0> }}"),
+            "pools.p.empty_evacuating_after",
+        ),
+    ] {
+        let [harmless, doubtful] = both(keys);
+        assert_eq!(load(&harmless).expect(&harmless).warnings, [], "{harmless}");
+        assert_eq!(paths(&load(&doubtful).expect(&doubtful).warnings), [path], "{doubtful}");
+    }
+}
+
+#[test]
+fn a_drain_waits_for_the_longer_of_its_delay_and_the_caches_of_resolvers() {
+    let keys = both(&format!("{NAME_SERVER}; name_server.ttl = '10s'; drain.delay = '<10|12>s'"));
+    let delays = keys.map(|keys| load(&keys).unwrap().config.drain.delay);
+    assert_eq!(delays, [11, 12].map(Duration::from_secs));
+}
+
+#[test]
+fn the_fast_interval_is_a_quarter_of_the_interval_and_50ms_at_least() {
+    let keys = both("pool.health.interval = '<100ms|10s>'");
+    let fast = keys.map(|keys| load(&keys).unwrap().config.pools[0].health.fast_interval);
+    assert_eq!(fast, [50, 2500].map(Duration::from_millis));
+}
