@@ -140,13 +140,8 @@ fn changed_secrets(old: &Config, new: &Config) -> Vec<ChangeView> {
     }
     for pool in &new.pools {
         let mut pools = old.pools.iter();
-        let before = pools.find(|before| before.pool.name == pool.pool.name);
-        let is_secret = |before: &PoolConfig| {
-            before.health.probe != pool.health.probe
-                && before.shown["health"] == pool.shown["health"]
-        };
-        if before.is_some_and(is_secret) {
-            keys.push(format!("pools.{}.health.password", pool.pool.name));
+        if let Some(before) = pools.find(|before| before.pool.name == pool.pool.name) {
+            keys.extend(changed_pool_secrets(before, pool));
         }
     }
     for listener in &new.listeners {
@@ -161,6 +156,19 @@ fn changed_secrets(old: &Config, new: &Config) -> Vec<ChangeView> {
     }
     let changed = |key| ChangeView { key, from: None, to: None };
     keys.into_iter().map(changed).collect()
+}
+
+/// If the settings of a table differ and it is shown the same, its secret has changed.
+fn changed_pool_secrets(old: &PoolConfig, new: &PoolConfig) -> impl Iterator<Item = String> {
+    // Not all of `health`: its PROXY header depends on a key outside the table.
+    let probes_differ =
+        old.health.probe != new.health.probe || old.health.routing != new.health.routing;
+    let user = new.load.as_ref().and_then(|load| load.login.as_ref()?.user.as_ref());
+    let load_key = if user.is_some() { "password_file" } else { "token_file" };
+    [("health", "password", probes_differ), ("load", load_key, old.load != new.load)]
+        .into_iter()
+        .filter(move |&(table, _, differs)| differs && old.shown[table] == new.shown[table])
+        .map(move |(table, key, _)| format!("pools.{}.{table}.{key}", new.pool.name))
 }
 
 #[cfg(test)]
@@ -204,6 +212,11 @@ mod tests {
     #[test]
     fn a_secret_that_changes_alone_is_named_among_the_changes() {
         let probe = "health = { probe = 'mqtt', password = 'A.secret' }";
+        let routing = "health = { password = 'A.secret', routing = { topic = 'probe' } }";
+        let both = routing.replace("password", "probe = 'mqtt', password");
+        let load = |login| format!("outlier.degrade = true\nload = {{ {login} }}");
+        let token = load("token_file = 'A.secret'");
+        let password = load("user = 'a', password_file = 'A.secret'");
         let rewrite = "name = 'mqtt'\nmqtt.rewrite = { username = 'a', password = 'A.secret' }";
         let write_token = "[admin]\ntoken_file = 'Q.secret'\nwrite_token_file = 'A.secret'";
         for (listener, rest, key) in [
@@ -211,6 +224,10 @@ mod tests {
             ("", write_token, "admin.write_token_file"),
             ("", CLUSTER, "cluster.keys_file"),
             ("", probe, "pools.one.health.password"),
+            ("", routing, "pools.one.health.password"),
+            ("", both.as_str(), "pools.one.health.password"),
+            ("", token.as_str(), "pools.one.load.token_file"),
+            ("", password.as_str(), "pools.one.load.password_file"),
             (rewrite, "", "listeners.mqtt.mqtt.rewrite.password"),
         ] {
             let old = config_with(listener, rest);
@@ -219,7 +236,9 @@ mod tests {
             assert_eq!(changed_secrets(&old, &new), [named]);
             assert!(changed_secrets(&old, &old).is_empty(), "{key}");
         }
-        let other_probe = config_with("", "health.probe = 'mqtt'");
-        assert!(changed_secrets(&config_with("", ""), &other_probe).is_empty());
+        for shown in ["health.probe = 'mqtt'", "proxy_protocol = 'v1'", routing, token.as_str()] {
+            let changes = changed_secrets(&config_with("", ""), &config_with("", shown));
+            assert!(changes.is_empty(), "{shown}");
+        }
     }
 }
