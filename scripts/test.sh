@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the checks: ./scripts/test.sh [--all | --steady | --list | SECTION...]
 #
-# (nothing)  the first gate: lints, unit and integration tests, the simulation, and one tier with mosquitto. Nothing depends on real time.
+# (nothing)  the first gate: lints, unit and integration tests, the simulation, and one tier with mosquitto. It passes on a busy machine.
 # --all      the first gate, and then the second one: all the rest, on the binary that ships
 # --steady   only those sections of the second gate whose result does not depend on the machine's load
 # SECTION    only these. They take the binaries in TIDEGATE, LOADGEN and RELEASED, if set, instead of building them.
@@ -117,7 +117,10 @@ run_deny() {
 run_simulation() {
     local simulation=(cargo test "${BUILD[@]}" --workspace --test sim --quiet --)
     "${simulation[@]}" --ignored
-    TIDEGATE_SIM_SEEDS=80 "${simulation[@]}" --exact floor::no_arrivals_leave_the_brokers_less_level_than_the_references
+    TIDEGATE_SIM_SEEDS=80 "${simulation[@]}" --exact floor::no_arrivals_leave_the_brokers_less_level_than_the_references |
+        tee "$scratch/floor"
+    # Cargo also succeeds if no test has that name.
+    grep --quiet ' 1 passed' "$scratch/floor"
 }
 
 run_fuzz() { ./scripts/fuzz.sh --check; }

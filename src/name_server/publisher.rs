@@ -277,7 +277,7 @@ mod tests {
     use tidegate_tier::name::answer::Fitness;
 
     /// Its public address is 203.0.113.5.
-    fn instance(test: &str) -> Config {
+    fn instance(name: &str) -> Config {
         let text = r#"
             name_server = { zone = "mqtt.example", addresses = ["127.0.0.1"], name_servers = ["lb-1.example"] }
             [[listeners]]
@@ -285,7 +285,7 @@ mod tests {
             [pools.emqx]
             endpoints = ["127.0.0.1:1884"]
         "#;
-        let path = std::env::temp_dir().join(format!("tidegate-{test}-{}", std::process::id()));
+        let path = std::env::temp_dir().join(format!("tidegate-{name}-{}", std::process::id()));
         std::fs::write(&path, text).unwrap();
         let mut config = crate::config::load(&path).unwrap();
         std::fs::remove_file(path).unwrap();

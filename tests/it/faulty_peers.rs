@@ -152,7 +152,12 @@ async fn a_broker_that_closes_at_once_is_tried_once_per_client() {
         (0..broker.accepted()).filter(|connection| !broker.received(*connection).is_empty()).count()
     };
     // If a busy machine delays the close, it is not "at once", and a second attempt is right.
-    wait::for_value("one attempt", attempts, |attempts| *attempts == 1).await;
+    let mut counts = Vec::new();
+    for _ in 0..7 {
+        counts.push(attempts().await);
+    }
+    counts.sort_unstable();
+    assert_eq!(counts[..4], [1; 4], "{counts:?}");
 }
 
 #[tokio::test]

@@ -8,9 +8,9 @@ use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait;
 use std::net::SocketAddr;
-use std::time::Instant;
 use tidegate::wills::RELEASE_TIMEOUT;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::Instant;
 
 pub(crate) const WILL_RETAIN: u8 = 0x20;
 pub(crate) const DISCONNECT: &[u8] = b"\xe0\0";
@@ -83,6 +83,25 @@ async fn a_client_without_a_will_receives_the_reason_and_its_broker_a_disconnect
         Client::connect(&rig.plain(), &Connect::new(Version::V311, "four")).await.unwrap();
     kick(rig.admin(), "four").await;
     assert_eq!(older.closed().await.unwrap(), b"");
+}
+
+#[tokio::test]
+#[ignore = "depends on real time"]
+async fn a_client_that_reconnects_waits_for_its_release_and_not_for_the_timeout() {
+    let broker = broker().await;
+    let rig = Rig::start_with(&[broker.addr()], "", "", &hold("1m"));
+    let connect = with_will(Version::V311, "meter");
+    rig.wait_eligible(1).await;
+    broker.wait_probed().await;
+    let mut client = Client::connect(&rig.plain(), &connect).await.unwrap();
+    let old = broker.accepted() - 1;
+    kick(rig.admin(), "meter").await;
+    client.closed().await.unwrap();
+    drop(client);
+    rig.wait_metric("tidegate_held_wills{pool=\"brokers\"}", |held| held > 0.5).await;
+    let began = Instant::now();
+    come_back(&rig.plain(), &connect, &broker, old).await;
+    assert!(began.elapsed() < RELEASE_TIMEOUT, "{:?}", began.elapsed());
 }
 
 #[tokio::test]

@@ -368,8 +368,7 @@ pub(super) fn dns(table: &ConfigTable<'_>) -> DnsSettings {
         table.mistake("ttl_ceiling", message);
     }
     if settings.retry > settings.ttl_ceiling {
-        let message =
-            "longer than ttl_ceiling, which limits every wait; a retry comes after ttl_ceiling";
+        let message = "longer than ttl_ceiling, which limits every wait; a retry comes after ttl_ceiling at the latest";
         table.warning("retry", message);
     }
     settings
