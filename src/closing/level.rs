@@ -255,3 +255,67 @@ fn among_members(
     }
     load
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::SIMULATION_START;
+
+    #[tokio::test(start_paused = true)]
+    async fn levelling_is_due_at_full_minutes_once_the_members_were_the_same_for_one() {
+        // The wall clock begins at a full minute.
+        let start = now();
+        SIMULATION_START.set(Some(start));
+        let mut timer = LevelTimer::new();
+        for (second, members, is_due, next_in_s) in [
+            (20, 1, false, 40),
+            (60, 1, false, 60),
+            (119, 1, false, 1),
+            (120, 1, true, 60),
+            (120, 1, false, 60),
+            (121, 2, false, 59),
+            (180, 2, false, 60),
+            (245, 2, true, 55),
+            (300, 1, false, 60),
+            (360, 1, true, 60),
+        ] {
+            let at = start + Duration::from_secs(second);
+            tokio::time::advance(at.duration_since(now())).await;
+            assert_eq!(timer.is_due(members), is_due, "{second}");
+            assert_eq!(timer.due_in(), Duration::from_secs(next_in_s), "{second}");
+        }
+        SIMULATION_START.set(None);
+    }
+
+    #[test]
+    fn only_members_with_a_smaller_name_that_are_as_near_or_far_precede_this_one() {
+        let endpoint = EndpointId(([10, 1, 0, 9], 1883).into());
+        let peer = |(id, zone, count): (&str, u8, u32)| PeerCounts {
+            id: id.into(),
+            taken_at: now(),
+            rate: 0.0,
+            counts: [(endpoint, count)].into_iter().collect(),
+            claims: None,
+            answered: 0,
+            is_indirect: false,
+            is_unresponsive: false,
+            address: [10, zone, 0, 1].into(),
+        };
+        let peers = [("a", 1, 10), ("b", 2, 20), ("y", 1, 100), ("z", 2, 200)].map(peer);
+        let zone = |name: &str| (name.to_owned(), vec![format!("{name}.0.0/16").parse().unwrap()]);
+        for (own, expected) in [
+            (None, (false, 0, 30)),
+            (Some("10.1"), (false, 220, 10)),
+            (Some("10.2"), (true, 221, 20)),
+        ] {
+            let zones = own.map(|own| Zones {
+                networks: [zone("10.1"), zone("10.2")].into(),
+                above: 0.05,
+                own: Some(own.to_owned()),
+            });
+            let load = EndpointLoad { own: 1, ..EndpointLoad::default() };
+            let load = among_members(load, endpoint, zones.as_ref(), &peers, "m");
+            assert_eq!((load.is_far, load.far, load.preceding), expected, "{own:?}");
+        }
+    }
+}

@@ -117,3 +117,121 @@ fn log_members(before: &ClusterView, view: &ClusterView) {
         _ => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::now;
+    use parking_lot::Mutex;
+    use std::io;
+    use tidegate_tier::members::view::Member;
+    use tidegate_tier::members::view::MemberState::{Alive, Gone, Indirect, Lost};
+
+    struct Lines(Arc<Mutex<String>>);
+
+    impl io::Write for Lines {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().push_str(&String::from_utf8_lossy(bytes));
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// `action` logs one line for each of `expected`, which contains that text.
+    #[track_caller]
+    fn assert_logs(expected: &[&str], action: impl FnOnce()) {
+        // With a single subscriber, tracing disables a line for all threads if one without a subscriber reaches it first.
+        let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+        let text = Arc::new(Mutex::new(String::new()));
+        let shared = Arc::clone(&text);
+        let format = tracing_subscriber::fmt().with_ansi(false).with_target(false);
+        let subscriber = format.with_writer(move || Lines(Arc::clone(&shared))).finish();
+        tracing::subscriber::with_default(subscriber, action);
+        let text = text.lock();
+        let agrees = text.lines().zip(expected).all(|(line, part)| line.contains(*part));
+        assert!(agrees && text.lines().count() == expected.len(), "{expected:?}: {text}");
+    }
+
+    fn view_of(state: MemberState, generation: u64) -> ClusterView {
+        let mut view = ClusterView::alone("me".into(), now());
+        view.alone_since = (!state.counts()).then(now);
+        view.members.push(Member {
+            id: "a".into(),
+            generation,
+            addr: ([127, 0, 0, 1], 1).into(),
+            state,
+            since: now(),
+            is_unresponsive: false,
+            is_deaf: false,
+            release: "".into(),
+            commit: "".into(),
+            last_message_at: None,
+            pools: Arc::default(),
+            last_used: Arc::default(),
+        });
+        view
+    }
+
+    #[test]
+    fn a_clock_that_becomes_10_s_wrong_in_either_direction_is_logged_once() {
+        let (mut logger, mut view) = (ChangeLogger::default(), view_of(Alive, 1));
+        for (skew_ms, expected) in [
+            (9_999, None),
+            (10_000, Some("tier_is_ahead_s=10")),
+            (20_000, None),
+            (-9_999, None),
+            (-10_000, Some("tier_is_ahead_s=-10")),
+        ] {
+            view.clock_skew_ms = skew_ms;
+            assert_logs(expected.as_slice(), || logger.log_clock(&view));
+        }
+    }
+
+    #[test]
+    fn each_change_of_a_member_is_logged_once_and_only_failures_are_warnings() {
+        let steps: [(_, _, &[&str]); 6] = [
+            (Alive, 1, &["INFO member member=", "INFO joined cluster members=2"]),
+            (Alive, 2, &["generation=2"]),
+            (Indirect, 2, &["WARN datagrams between this member"]),
+            (Lost, 2, &["WARN member lost", "WARN no other member answers"]),
+            (Alive, 2, &["INFO member member=", "INFO joined cluster"]),
+            (Gone, 2, &["INFO member member=", "INFO all other members have left"]),
+        ];
+        let mut before = ClusterView::alone("me".into(), now());
+        for (state, generation, expected) in steps {
+            let view = view_of(state, generation);
+            assert_logs(expected, || log_members(&before, &view));
+            assert_logs(&[], || log_members(&view, &view));
+            before = view;
+        }
+        let (mut silent, mut back) = (view_of(Alive, 1), view_of(Alive, 1));
+        silent.members[0].is_unresponsive = true;
+        back.members[0].last_message_at = Some(now());
+        assert_logs(&["INFO member answers again"], || log_members(&silent, &back));
+    }
+
+    #[test]
+    fn a_differing_pool_and_an_incompatible_instance_are_logged_once() {
+        let (good, mut bad) = (view_of(Alive, 1), view_of(Alive, 1));
+        bad.differing = Arc::new(vec![("a".into(), "emqx".into())]);
+        bad.incompatible = Arc::new(vec![(([127, 0, 0, 1], 2).into(), Incompatibility::Key)]);
+        let mut logger = ChangeLogger::default();
+        let warnings = ["it has another key", "WARN the pool is configured differently"];
+        assert_logs(&warnings, || logger.log_changes(&good, &bad));
+        assert_logs(&[], || logger.log_changes(&bad, &bad));
+        assert_logs(&["no longer differs"], || logger.log_changes(&bad, &good));
+    }
+
+    #[test]
+    fn of_two_instances_with_one_name_the_later_is_logged_as_counted() {
+        let addr = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
+        let own = OwnRecord::new("me".into(), String::new(), addr(1), 5, now());
+        for (generation, counted) in [(4, "counted=127.0.0.1:1"), (6, "counted=127.0.0.1:2")] {
+            let other = OtherInstance { generation, addr: addr(2) };
+            assert_logs(&[counted], || log_duplicate_name(&own, other));
+        }
+    }
+}

@@ -95,3 +95,51 @@ impl SeedQuery {
         false
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use parking_lot::Mutex;
+    use tidegate_tier::members::roster::SeedOrigin;
+    use tokio::time::sleep;
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_seeds_of_the_own_family_are_queried_16_at_a_time_and_an_answer_counts() {
+        let addr = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
+        let listed = (1..=20).map(addr).chain(["[::1]:1".parse().unwrap()]);
+        let origins = listed.map(|address| (address, SeedOrigin::Written)).collect();
+        let seeds = watch::Sender::new(SeedAddresses::default());
+        let attendance = watch::Sender::new(Arc::new(Attendance::default()));
+        let queries = Arc::new(Mutex::new(Vec::new()));
+        let sent = Arc::clone(&queries);
+        let roll_call = RollCall {
+            view: watch::channel(Arc::new(ClusterView::alone("me".into(), now()))).1,
+            own_addr: watch::channel(addr(99)).1,
+            seeds: seeds.subscribe(),
+            attendance: attendance.clone(),
+            is_own: Box::new(|_| false),
+            inquire: Box::new(move |_, _, _| {
+                let (sender, replies) = mpsc::channel::<InquiryReply>(1);
+                sent.lock().push(sender);
+                Some(replies)
+            }),
+        };
+        seeds.send_replace(SeedAddresses { origins, looked_up_at: None });
+        let cancel = CancellationToken::new();
+        tokio::join!(roll_call.run(cancel.clone()), async {
+            sleep(Duration::from_millis(9500)).await;
+            assert_eq!(queries.lock().len(), 16);
+            let reply = InquiryReply { from: addr(1), text: r#"{"instance":"a"}"#.into() };
+            queries.lock()[0].try_send(reply).unwrap();
+            // The second query ends without a reply.
+            drop(queries.lock().remove(1));
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(queries.lock().len(), 15 + 2, "both places are used again");
+            sleep(Duration::from_secs(20)).await;
+            cancel.cancel();
+        });
+        let found = Arc::clone(&attendance.borrow());
+        assert_eq!(found.expected[0].name.as_deref(), Some("a"));
+        assert_eq!((found.expected.len(), found.missing().count()), (20, 19));
+    }
+}

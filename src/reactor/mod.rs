@@ -289,4 +289,14 @@ mod tests {
         assert_eq!(keys, [2]);
         assert_eq!(reactor.park(at(10), at(15)), Duration::from_millis(5));
     }
+
+    #[test]
+    fn a_wait_is_rounded_up_to_a_millisecond() {
+        let (reactor, start) = (Reactor::new().unwrap(), Instant::now());
+        // Several, because a signal may end one early.
+        for _ in 0..4 {
+            reactor.wait(&mut Vec::with_capacity(1), Duration::from_micros(1)).unwrap();
+        }
+        assert!(start.elapsed() >= Duration::from_millis(1));
+    }
 }

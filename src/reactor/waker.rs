@@ -133,3 +133,55 @@ impl<W: Borrow<Waker>> Drop for Timer<W> {
         reactor.cancel_timer(self.at, *key);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::Context;
+
+    fn waker() -> Waker {
+        Waker { reactor: Arc::new(Reactor::new().unwrap()), key: 7 }
+    }
+
+    fn poll_once<F: Future>(future: F) -> Poll<F::Output> {
+        pin!(future).poll(&mut Context::from_waker(std::task::Waker::noop()))
+    }
+
+    #[test]
+    fn a_connection_reads_the_lag_that_the_event_loop_has_set() {
+        let waker = waker();
+        for millis in [1, 2500, 0] {
+            waker.reactor.set_lag(Duration::from_millis(millis));
+            assert_eq!(waker.lag(), Duration::from_millis(millis));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_ends_at_its_deadline_and_a_result_that_is_there_wins() {
+        let (waker, now) = (waker(), Instant::now());
+        let soon = now + Duration::from_millis(1);
+        assert_eq!(poll_once(waker.timeout_at(now, async { 1 })), Poll::Ready(Ok(1)));
+        assert!(poll_once(waker.sleep_until(now)).is_ready());
+        assert!(poll_once(waker.sleep_until(soon)).is_pending());
+        assert!(!waker.reactor.has_due_timer(soon), "dropping the wait cancels its timer");
+        let pause = waker.pause(soon);
+        assert!(waker.reactor.has_due_timer(soon) && !pause.is_over());
+        assert!(waker.pause(now).is_over());
+    }
+
+    #[test]
+    fn a_hello_waits_for_its_turn_only_on_a_busy_worker_and_keeps_it_awake() {
+        let (waker, now) = (waker(), Instant::now());
+        let reactor = &waker.reactor;
+        assert!(waker.queue_hello(3).is_none());
+        reactor.set_busy(true);
+        let (first, second) = (waker.queue_hello(3).unwrap(), waker.queue_hello(5).unwrap());
+        assert_eq!(reactor.hellos_in_row(), 5);
+        assert!(reactor.park(now, now + Duration::from_secs(1)).is_zero());
+        assert_eq!(reactor.hellos().pop(now.into_std()), Some(7));
+        assert!(poll_once(first.turn()).is_ready() && poll_once(second.turn()).is_pending());
+        assert!(reactor.unpark(&mut Vec::new()));
+        drop(second);
+        assert!(!reactor.unpark(&mut Vec::new()), "its client has gone");
+    }
+}

@@ -329,3 +329,50 @@ pub(crate) fn order(orders: &Orders, request: &BanOrder) -> Result<BanChange, Ba
     written.map_err(|OrderLimitError(max)| BanError::TooMany(max))?;
     Ok(change)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn no_orders() -> Orders {
+        Orders::new("a", Vec::new(), Arc::new(|| Duration::from_secs(1_800_000_000)))
+    }
+
+    fn network(text: &str) -> Network {
+        text.parse().unwrap()
+    }
+
+    fn request(text: &str, on: bool) -> BanOrder {
+        BanOrder { network: network(text), on, lasts: None, reason: String::new() }
+    }
+
+    #[test]
+    fn the_widest_ban_has_a_prefix_of_8_bits_in_ipv4_and_of_16_in_ipv6() {
+        for (text, is_too_wide) in
+            [("10.0.0.0/8", false), ("10.0.0.0/7", true), ("fd00::/16", false), ("fd00::/15", true)]
+        {
+            let expected = is_too_wide.then_some(BanError::TooWide(network(text)));
+            assert_eq!(order(&no_orders(), &request(text, true)).err(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_unban_lifts_bans_of_both_kinds_within_its_range_and_names_a_wider_one() {
+        let orders = no_orders();
+        let [wide, middle, narrow] = ["10.0.0.0/8", "10.1.0.0/16", "10.1.1.0/24"];
+        let lasts = Some(Duration::from_secs(600));
+        let entries = [middle, narrow].map(|text| automatic(network(text), lasts, String::new()));
+        orders.write(&entries).unwrap();
+        for text in [middle, wide] {
+            assert_eq!(order(&orders, &request(text, true)), Ok(BanChange::default()));
+        }
+        assert_eq!(orders.now().bans.len(), 4);
+        let BanChange { ended, within } = order(&orders, &request(middle, false)).unwrap();
+        assert_eq!((ended.len(), within), (2, Some(network(wide))));
+        assert!(ended.contains(&network(middle)) && ended.contains(&network(narrow)));
+        // No range is too wide for an unban.
+        let all = order(&orders, &request("0.0.0.0/0", false));
+        assert_eq!(all, Ok(BanChange { ended: vec![network(wide)], within: None }));
+        assert!(orders.now().bans.is_empty());
+    }
+}

@@ -350,4 +350,28 @@ mod tests {
         memory.check(MemoryMax::Bytes(90_000_000), &connection_limit, reader(&files));
         assert!(!connection_limit.is_memory_short());
     }
+
+    #[test]
+    fn clients_are_refused_from_the_limit_until_the_use_is_a_twentieth_below_it() {
+        let (memory, connection_limit) = (Memory::default(), ConnectionLimit::new(1));
+        for (used_kb, is_short, next_check_ms) in [
+            (500, false, 1000),
+            (501, false, 100),
+            (999, false, 100),
+            (1000, true, 100),
+            (951, true, 100),
+            (949, false, 100),
+            (999, false, 100),
+            (1001, true, 100),
+        ] {
+            let status = format!("VmRSS: {used_kb} kB");
+            let files = [("/proc/self/status", status.as_str())];
+            let next = memory.check(MemoryMax::Bytes(1_024_000), &connection_limit, reader(&files));
+            assert_eq!(connection_limit.is_memory_short(), is_short, "{used_kb}");
+            assert_eq!(next, Duration::from_millis(next_check_ms), "{used_kb}");
+            assert_eq!(memory.usage(), Some((used_kb * 1024, 1_024_000)));
+        }
+        memory.check(MemoryMax::Any, &connection_limit, reader(&[]));
+        assert_eq!((connection_limit.is_memory_short(), memory.usage()), (false, None));
+    }
 }

@@ -368,4 +368,28 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         assert!(take_over().is_ok());
     }
+
+    #[test]
+    fn an_old_process_gets_only_a_report_that_its_release_knows() {
+        for (position_layout, passes_wills, expected) in [
+            (0, false, HandoverMessage::Serving),
+            (1, false, HandoverMessage::ServingWith(POSITION_LAYOUT)),
+            (1, true, HandoverMessage::ServingAndHolding(POSITION_LAYOUT)),
+        ] {
+            let (own, other) = UnixStream::pair().unwrap();
+            let mut other = HandoverChannel::new(other).unwrap();
+            let state = InheritedState { position_layout, passes_wills, ..Default::default() };
+            other.send(&HandoverMessage::Yours(state), &[]).unwrap();
+            let old_process = OldProcess {
+                channel: HandoverChannel::new(own).unwrap(),
+                path: PathBuf::new(),
+                sends_positions: false,
+                passes_wills: false,
+                link: None,
+            };
+            let _serving = old_process.take_over(Vec::new()).unwrap().0.report_serving().unwrap();
+            assert!(matches!(other.recv().unwrap(), HandoverMessage::Take(_)));
+            assert_eq!(format!("{:?}", other.recv().unwrap()), format!("{expected:?}"));
+        }
+    }
 }

@@ -294,4 +294,23 @@ mod tests {
         assert!(new_process.send_state(InheritedState::default()).is_err());
         assert!(other.send(&HandoverMessage::Taken(Vec::new()), &[]).is_err());
     }
+
+    #[test]
+    fn a_new_process_gets_positions_and_wills_only_if_it_says_that_it_takes_them() {
+        for (serving, expected) in [
+            (HandoverMessage::Serving, (false, false)),
+            (HandoverMessage::ServingWith(POSITION_LAYOUT), (true, false)),
+            (HandoverMessage::ServingWith(POSITION_LAYOUT + 1), (false, false)),
+            (HandoverMessage::ServingAndHolding(POSITION_LAYOUT), (true, true)),
+            (HandoverMessage::ServingAndHolding(POSITION_LAYOUT + 1), (false, true)),
+        ] {
+            let (own, other) = UnixStream::pair().unwrap();
+            let mut other = HandoverChannel::new(other).unwrap();
+            other.send(&serving, &[]).unwrap();
+            other.send(&HandoverMessage::Taken(Vec::new()), &[]).unwrap();
+            let new_process = NewProcess::new(HandoverChannel::new(own).unwrap());
+            let served = new_process.hand_over(InheritedState::default()).unwrap();
+            assert_eq!((served.reads_positions(), served.takes_wills), expected, "{serving:?}");
+        }
+    }
 }

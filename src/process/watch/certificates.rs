@@ -377,3 +377,37 @@ pub(crate) fn apply(StoreRenewal { store, renewal }: StoreRenewal) {
     }
     store.set_mistake_count(renewal.mistakes.len());
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_last_line_that_may_be_cut_off_counts_late_and_not_while_the_list_grows() {
+        let path = std::env::temp_dir().join(format!("tidegate-cut-off-{}", std::process::id()));
+        // The second of the only read, and whether it has the address of the last line.
+        for (last_line, grows, expected) in [
+            ("192.0.2.1\n", false, (2, true)),
+            ("192.0.2.1", false, (10, true)),
+            ("192.0.2.1\n", true, (30, true)),
+            ("192.0.2.1", true, (30, false)),
+        ] {
+            let (mut state, mut reads) = (FileState::default(), Vec::new());
+            for second in 0..35_usize {
+                if second == 0 || grows {
+                    let content = format!("#{}\n10.0.0.1\n{last_line}", "x".repeat(second));
+                    std::fs::write(&path, content).unwrap();
+                }
+                let (next, update) = check_list("nobody", state, &path);
+                state = next;
+                if let Some(FileUpdate::List(Some(addresses))) = update {
+                    assert!(addresses.contains([10, 0, 0, 1].into()));
+                    reads.push((second, addresses.contains([192, 0, 2, 1].into())));
+                }
+                tokio::time::advance(Duration::from_secs(1)).await;
+            }
+            std::fs::remove_file(&path).unwrap();
+            assert_eq!(reads, [expected], "{last_line:?}, {grows}");
+        }
+    }
+}

@@ -77,3 +77,47 @@ async fn on_blocking_thread<T: Send + 'static>(
 fn contents(path: &Path) -> Option<u64> {
     std::fs::read(path).ok().map(|content| digest(&content))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::running::active_config::ActiveConfig;
+    use crate::running::test_setup::config_with;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watched_file_is_reloaded_once_each_time_that_it_departs_from_what_is_in_force() {
+        let path = std::env::temp_dir().join(format!("tidegate-departs-{}", std::process::id()));
+        let active = |content: &str, watches| {
+            let mut config = config_with("", "");
+            config.instance.watch_files = watches;
+            ActiveConfig::new(&config, Some(digest(content.as_bytes())))
+        };
+        let (in_force, receiver) = tokio::sync::watch::channel(active("a", true));
+        let (drift, (reloads, mut requests)) = (ConfigDrift::default(), mpsc::channel(8));
+        let mut watching = Box::pin(watch(path.clone(), receiver, drift.clone(), reloads));
+        // The contents differ in length, because the times of the file may not advance.
+        for (step, file, running, watches, differs, reloaded) in [
+            ("unchanged", Some("a"), "a", true, false, 0),
+            ("changed, and refused", Some("bb"), "a", true, true, 1),
+            ("written again", Some("bb"), "a", true, true, 0),
+            ("taken back", Some("a"), "a", true, false, 0),
+            ("the same change again", Some("bb"), "a", true, true, 1),
+            ("reloaded", Some("bb"), "bb", true, false, 0),
+            ("the first contents again", Some("a"), "bb", true, true, 1),
+            ("not watched", Some("ccc"), "bb", false, true, 0),
+            ("removed", None, "bb", true, true, 0),
+        ] {
+            match file {
+                Some(content) => std::fs::write(&path, content).unwrap(),
+                None => std::fs::remove_file(&path).unwrap(),
+            }
+            in_force.send_replace(active(running, watches));
+            // Three checks. The paused clock stands still while a file is read.
+            tokio::time::timeout(Duration::from_millis(6100), &mut watching).await.unwrap_err();
+            let orders: Vec<_> =
+                std::iter::from_fn(|| requests.try_recv().ok()).map(|it| it.order).collect();
+            assert_eq!(orders, vec![ReloadOrder::Take; reloaded], "{step}");
+            assert_eq!(drift.get(), differs, "{step}");
+        }
+    }
+}

@@ -155,4 +155,19 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         assert!(is_seen);
     }
+
+    #[test]
+    fn files_with_mistakes_are_read_again_until_the_same_ones_are_found_twice() {
+        for found in [&[""][..], &["a", ""], &["a", "a"], &["a", "b", "b"]] {
+            let (mut state, mut results) = (FileState::default(), found.iter());
+            for _ in 0..5 {
+                let read = |_| {
+                    let mistakes = results.next().expect("read too often");
+                    mistakes.split_whitespace().map(str::to_owned).collect()
+                };
+                state = state.check("nobody", vec![PathBuf::new()], || Duration::ZERO, read);
+            }
+            assert_eq!(results.next(), None, "{found:?}");
+        }
+    }
 }

@@ -48,3 +48,17 @@ impl Answer {
         self.pool == xxh3_64(pool.as_bytes())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::members::claims::*;
+
+    #[test]
+    fn merged_answers_keep_the_highest_number_of_each_pool() {
+        let mut answers = vec![Answer::new("a", 3), Answer::new("b", 9)];
+        Answer::merge(&mut answers, vec![Answer::new("b", 4), Answer::new("a", 7)]);
+        let number = |pool| answers.iter().find(|one| one.is_for(pool)).map(|one| one.number);
+        assert_eq!(["a", "b", "c"].map(number), [Some(7), Some(9), None]);
+        assert_eq!(answers.len(), 2);
+    }
+}

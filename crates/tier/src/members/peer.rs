@@ -157,3 +157,38 @@ impl ReportedHealth {
         matches!(self, Self::Down | Self::Ejected)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::fixtures::{endpoint, facts};
+    use crate::members::peer::*;
+
+    #[test]
+    fn health_codes_keep_their_meaning_and_unknown_ones_count_as_down() {
+        for code in 0..=8 {
+            let health = ReportedHealth::from_code(code);
+            assert_eq!(health as u8, code);
+            assert_eq!(health.is_down(), matches!(code, 2 | 3), "{health:?}");
+        }
+        assert_eq!(ReportedHealth::from_code(200), ReportedHealth::Down);
+    }
+
+    #[test]
+    fn only_vanished_endpoints_are_not_discovered() {
+        let facts = facts(3, 1, &[(1, ReportedHealth::Down), (2, ReportedHealth::Vanished)]);
+        assert_eq!(facts.discovered().ids().to_vec(), [endpoint(1), endpoint(3)]);
+    }
+
+    #[test]
+    fn each_kind_of_usage_is_reported_and_only_sources_count_for_limits() {
+        let top = || vec![TopSource { source: 1, amount: 1.0 }];
+        for (usage, expected) in [
+            (SourceUsage::default(), (true, true)),
+            (SourceUsage { has_clients: true, ..SourceUsage::default() }, (false, true)),
+            (SourceUsage { connect_rate: top(), ..SourceUsage::default() }, (false, false)),
+            (SourceUsage { connections: top(), ..SourceUsage::default() }, (false, false)),
+        ] {
+            assert_eq!((usage.is_empty(), usage.is_below_limits()), expected, "{usage:?}");
+        }
+    }
+}

@@ -133,7 +133,37 @@ mod tests {
         assert!(!window.admit(session(SESSIONS_MAX), 1, now));
         assert!(!window.admit(session(0), 1, now));
         let later = now + SESSION_IDLE;
+        let almost = now + SESSION_IDLE.saturating_sub(Duration::from_millis(1));
+        assert!(!window.admit(session(SESSIONS_MAX), 1, almost));
+        assert!(window.admit(session(0), 2, almost), "a full table still serves its sessions");
         assert!(window.admit(session(SESSIONS_MAX), 1, later));
+        assert!(!window.admit(session(0), 2, later), "it was not idle");
+    }
+
+    #[test]
+    fn a_session_is_known_for_30_s_after_its_last_admitted_datagram() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let mut window = ReplayWindow::default();
+        assert!(window.admit([1; 16], 1, start));
+        assert!(!window.knows(&[2; 16], start));
+        assert!(window.admit([1; 16], 2, at(20_000)));
+        assert!(!window.admit([1; 16], 2, at(40_000)), "a replay, which prolongs nothing");
+        assert!(window.knows(&[1; 16], at(49_999)));
+        assert!(!window.knows(&[1; 16], at(50_000)));
+    }
+
+    #[test]
+    fn a_late_datagram_is_not_taken_for_the_one_that_had_its_bit_before() {
+        let now = Instant::now();
+        // The front moves by less than the width of the bitmap, and by more.
+        for front in [REORDER_MAX + 6, REORDER_MAX + 500] {
+            let mut window = ReplayWindow::default();
+            for counter in [5, 100, front, REORDER_MAX + 5] {
+                assert!(window.admit([1; 16], counter, now), "{counter} of {front}");
+            }
+            assert!(!window.admit([1; 16], 100, now), "{front}");
+        }
     }
 
     proptest! {

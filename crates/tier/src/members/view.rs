@@ -424,4 +424,31 @@ mod tests {
         assert_eq!(differing(("another release", ""), 8), 0);
         assert_eq!(differing(("", "another commit"), 8), 0);
     }
+
+    #[test]
+    fn a_leaving_member_is_shutting_down_unless_it_is_an_old_process() {
+        for (id, state, expected) in [
+            ("a", MemberState::Alive, false),
+            ("a", MemberState::Leaving, true),
+            ("a.old-0f3c", MemberState::Leaving, false),
+            ("a.old-f3c", MemberState::Leaving, true),
+            ("a.old-town", MemberState::Leaving, true),
+        ] {
+            let view = tier(vec![(id, state, facts(1, 1, &[]))], Instant::now());
+            assert_eq!(view.members[0].is_shutting_down(), expected, "{id} {state:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_uses_an_endpoint_while_it_has_connections_or_was_lost_with_them() {
+        let uses = |member: &Member| [1, 2].map(|last| member.uses(endpoint(last)));
+        for (state, count) in [(MemberState::Lost, 0), (MemberState::Gone, 1)] {
+            let mut view = tier(vec![("a", state, facts(1, count, &[]))], Instant::now());
+            let member = &mut view.members[0];
+            member.last_used = Arc::new([endpoint(2)].into());
+            assert_eq!(uses(member), [count > 0, false], "its records decide");
+            member.pools = Arc::default();
+            assert_eq!(uses(member), [false, state == MemberState::Lost]);
+        }
+    }
 }
