@@ -281,9 +281,9 @@ first_gate() {
     start_job scripts sections scripts
     sections build
     is_built=yes
+    start_job tests sections tests
     wait_job scripts
     # `tier` comes first so that the tests have begun when other commands lock the build folder.
-    start_job tests sections tests
     sections tier docs clippy
     wait_job tests
 }

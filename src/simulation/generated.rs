@@ -283,17 +283,30 @@ fn seeds() -> Range<u64> {
     first..first + number("TIDEGATE_SIM_SEEDS").unwrap_or(SEEDS)
 }
 
+/// Plays on several threads, because the other unit tests would wait for this one.
+fn play_all(seeds: &Range<u64>) -> BTreeMap<u64, Verdict> {
+    const THREADS: usize = 4;
+    let play_part = |first: usize| -> Vec<_> {
+        let part = seeds.clone().skip(first).step_by(THREADS);
+        part.map(|seed| (seed, Scenario::generate(seed).play().0)).collect()
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> =
+            (0..THREADS).map(|first| scope.spawn(move || play_part(first))).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("a seed has failed")).collect()
+    })
+}
+
 #[test]
 fn no_promise_is_broken() {
     let (mut reached, mut failed) = (BTreeMap::<Finding, (usize, usize)>::new(), BTreeSet::new());
-    for seed in seeds() {
-        let scenario = Scenario::generate(seed);
-        let (verdict, _) = scenario.clone().play();
+    for (seed, verdict) in play_all(&seeds()) {
         for (finding, (count, _)) in &verdict.0 {
             let (seeds, all) = reached.entry(*finding).or_default();
             (*seeds, *all) = (*seeds + 1, *all + count);
         }
         if !verdict.broken().is_empty() && failed.insert(seed) && failed.len() <= 20 {
+            let scenario = Scenario::generate(seed);
             println!("seed {seed}: {scenario:?}\n{}\n", verdict.broken().join("\n"));
         }
     }
