@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the checks: ./scripts/test.sh [--all | --steady | --list | SECTION...]
 #
-# (nothing)  the first gate: lints, unit and integration tests, the simulation, and one tier with mosquitto. It passes on a busy machine.
+# (nothing)  the first gate: lints, unit and integration tests, the simulation, and one tier with mosquitto. It measures no time.
 # --all      the first gate, and then the second one: all the rest, on the binary that ships
 # --steady   only those sections of the second gate whose result does not depend on the machine's load
 # SECTION    only these. They take the binaries in TIDEGATE, LOADGEN and RELEASED, if set, instead of building them.
