@@ -60,7 +60,8 @@ impl<P: Point> PointRing<P> {
         // Steps before the first one map to slots that are still empty.
         let first = end + ring.len() - all;
         let points: Vec<_> = (first..first + all).map(|at| ring[at % ring.len()]).collect();
-        points.chunks(group).map(P::merged).collect()
+        // If the window is longer than the ring, the oldest group is the short one: readers count the time back from the newest.
+        points.rchunks(group).rev().map(P::merged).collect()
     }
 
     /// All points, fine ones first.
@@ -152,5 +153,15 @@ mod tests {
             ring.last(Window { end: 1, count: 2, group: 1, is_fine: false }),
             [Sum(0), Sum(0)]
         );
+    }
+
+    #[test]
+    fn only_the_oldest_point_is_short_if_the_groups_do_not_divide_the_ring() {
+        let mut ring = PointRing::new();
+        for step in 0..FINE {
+            ring.set(step, Sum(1));
+        }
+        let hour = ring.last(Window { end: FINE, count: 7, group: 52, is_fine: true });
+        assert_eq!(hour, [48, 52, 52, 52, 52, 52, 52].map(Sum));
     }
 }
