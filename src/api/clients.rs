@@ -256,10 +256,12 @@ pub(crate) fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQue
     let mut members = Vec::new();
     let mut has_more = own["cursor"].is_string() || own["is_cut"] == true;
     for other in others {
-        let (reply, status) = other.read_listed(|reply: &ClientsReply| reply.is_cut);
+        // A member that has sent as many clients as requested would send no more if it were queried directly.
+        let (reply, status) = other
+            .read_listed(|reply: &ClientsReply| reply.is_cut && reply.clients.len() < query.limit);
         members.push(status);
-        let ClientsReply { clients, refused, cursor, .. } = reply.unwrap_or_default();
-        has_more |= cursor.is_some();
+        let ClientsReply { clients, refused, cursor, is_cut, .. } = reply.unwrap_or_default();
+        has_more |= cursor.is_some() || is_cut;
         for (key, list) in [("clients", clients), ("refused", refused)] {
             if let Some(all) = own[key].as_array_mut() {
                 all.extend(list);
@@ -380,6 +382,17 @@ mod tests {
             let all = merge(own.clone(), &others, &parse(text).unwrap().1);
             assert_eq!(all["clients"][0]["age_s"], first_age_s, "{text}");
             assert_eq!(all["is_cut"], is_cut, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_cut_of_a_member_cuts_the_list_and_names_the_member_only_below_the_limit() {
+        for (text, is_named) in [("sort=age&limit=1", false), ("sort=age&limit=2", true)] {
+            let response = Some(json!({ "clients": [{ "age_s": 2 }], "is_cut": true }));
+            let others = [MemberResponse { member: "lb-2".into(), response }];
+            let all = merge(json!({ "clients": [] }), &others, &parse(text).unwrap().1);
+            assert_eq!(all["is_cut"], true, "{text}");
+            assert_eq!(all["members"][0]["is_cut"], is_named, "{text}");
         }
     }
 }

@@ -75,6 +75,19 @@ async fn any_member_finds_explains_and_kicks_a_client() {
 }
 
 #[tokio::test]
+async fn a_sorted_list_of_clients_reports_that_the_limit_has_cut_it() {
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
+    let tier = Tier::start(&format!("endpoints = [\"{}\"]", broker.addr()), 1).await;
+    let (_older, _) = connect(&tier, 0, "meter-7").await;
+    let (_younger, _) = connect(&tier, 0, "meter-8").await;
+    for (limit, is_cut) in [("1", true), ("2", false)] {
+        let (_, list) =
+            run_cli(&tier, 0, &["clients", "--here", "--sort", "age", "--limit", limit]);
+        assert_eq!(list.contains("there are more"), is_cut, "{list}");
+    }
+}
+
+#[tokio::test]
 async fn any_member_names_a_client_in_a_reconnect_loop_and_a_broker_that_is_down() {
     let any = "127.0.0.1:0".parse().unwrap();
     let good = FakeBroker::start(any, Script::Serve).await.unwrap();

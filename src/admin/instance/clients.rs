@@ -70,7 +70,7 @@ impl LiveClients {
             }
             Some(ClientSelector::Id(_)) | None => Vec::new(),
         };
-        view.is_cut = bytes_left == 0;
+        view.is_cut |= bytes_left == 0;
         view
     }
 
@@ -181,16 +181,19 @@ impl LiveClients {
     fn top(&self, query: &ClientQuery, sort: ClientSort, bytes_left: &mut usize) -> ClientsView {
         let (mut kept, aliases) = (BTreeMap::new(), self.aliases());
         let mut number = 0_usize;
+        let mut is_cut = false;
         for WorkerSlot { registry, clock } in &*self.worker_slots {
             registry.scan(clock, 0, |connection| {
                 let rank = rank(sort, connection);
                 let is_full = kept.len() >= query.limit;
                 let is_least = kept.first_key_value().is_some_and(|((least, _), _)| rank <= *least);
-                if !(is_full && is_least) && matches_query(query, connection, &aliases) {
+                // One match beyond the limit shows that the list is cut. After it, only higher ranks matter.
+                if !(is_cut && is_least) && matches_query(query, connection, &aliases) {
                     number += 1;
                     kept.insert((rank, Reverse(number)), self.view(connection));
                     if is_full {
                         kept.pop_first();
+                        is_cut = true;
                     }
                 }
                 true
@@ -203,6 +206,7 @@ impl LiveClients {
         };
         ClientsView {
             clients: clients.take_while(is_within_limit).collect(),
+            is_cut,
             ..ClientsView::default()
         }
     }
