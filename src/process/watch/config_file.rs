@@ -20,6 +20,17 @@ pub(crate) async fn watch(
     drift: ConfigDrift,
     reloads: mpsc::Sender<ReloadRequest>,
 ) {
+    watch_with(path, active_config, drift, reloads, contents).await;
+}
+
+/// `read` returns the digest of the file, or `None` if it cannot be read.
+async fn watch_with(
+    path: PathBuf,
+    active_config: ConfigReceiver,
+    drift: ConfigDrift,
+    reloads: mpsc::Sender<ReloadRequest>,
+    read: fn(&Path) -> Option<u64>,
+) {
     let mut last_stamp = None;
     let mut known = active_config.borrow().digest;
     // The contents that were last reported or reloaded. Each version is handled once.
@@ -31,8 +42,9 @@ pub(crate) async fn watch(
         if last_stamp != Some(stamp) {
             last_stamp = Some(stamp);
             is_read = false;
-        } else if !is_read {
-            known = on_blocking_thread(&path, contents).await;
+        } else if !is_read || known.is_none() {
+            // An error such as a lack of descriptors passes without a change of the file, so a failed read is repeated.
+            known = on_blocking_thread(&path, read).await;
             is_read = true;
         }
         if !is_read {
@@ -83,6 +95,7 @@ mod tests {
     use super::*;
     use crate::running::active_config::ActiveConfig;
     use crate::running::test_setup::config_with;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     #[tokio::test(start_paused = true)]
     async fn a_watched_file_is_reloaded_once_each_time_that_it_departs_from_what_is_in_force() {
@@ -119,5 +132,24 @@ mod tests {
             assert_eq!(orders, vec![ReloadOrder::Take; reloaded], "{step}");
             assert_eq!(drift.get(), differs, "{step}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_file_is_read_again_after_an_error_although_its_metadata_stays_the_same() {
+        static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+        fn fail_once(_: &Path) -> Option<u64> {
+            HAS_FAILED.swap(true, Ordering::Relaxed).then_some(2)
+        }
+        let mut config = config_with("", "");
+        config.instance.watch_files = true;
+        let (_in_force, receiver) =
+            tokio::sync::watch::channel(ActiveConfig::new(&config, Some(1)));
+        let (reloads, mut requests) = mpsc::channel(8);
+        let drift = ConfigDrift::default();
+        let watching = Box::pin(watch_with(PathBuf::new(), receiver, drift, reloads, fail_once));
+        tokio::time::timeout(5 * POLL_INTERVAL, watching).await.unwrap_err();
+        let orders: Vec<_> =
+            std::iter::from_fn(|| requests.try_recv().ok()).map(|it| it.order).collect();
+        assert_eq!(orders, [ReloadOrder::Take]);
     }
 }
