@@ -6,6 +6,7 @@ use crate::admin;
 use crate::api::views::ChangeView;
 use crate::clock::system_clock;
 use crate::config::{self, Config, ConfigError, LoadedConfig, PoolConfig, System};
+use crate::health::Probe;
 use crate::name_server::{self, NameSocket};
 use crate::process::handover::InheritedSockets;
 use crate::process::listener_set::{self, PreparedListeners};
@@ -161,14 +162,19 @@ fn changed_secrets(old: &Config, new: &Config) -> Vec<ChangeView> {
 /// If the settings of a table differ and it is shown the same, its secret has changed.
 fn changed_pool_secrets(old: &PoolConfig, new: &PoolConfig) -> impl Iterator<Item = String> {
     // Not all of `health`: its PROXY header depends on a key outside the table.
-    let probes_differ =
-        old.health.probe != new.health.probe || old.health.routing != new.health.routing;
+    let probe_differs = old.health.probe != new.health.probe;
+    let is_http = matches!(new.health.probe, Probe::Http { .. });
+    let password_differs = (probe_differs && !is_http) || old.health.routing != new.health.routing;
     let user = new.load.as_ref().and_then(|load| load.login.as_ref()?.user.as_ref());
     let load_key = if user.is_some() { "password_file" } else { "token_file" };
-    [("health", "password", probes_differ), ("load", load_key, old.load != new.load)]
-        .into_iter()
-        .filter(move |&(table, _, differs)| differs && old.shown[table] == new.shown[table])
-        .map(move |(table, key, _)| format!("pools.{}.{table}.{key}", new.pool.name))
+    [
+        ("health", "headers", probe_differs && is_http),
+        ("health", "password", password_differs),
+        ("load", load_key, old.load != new.load),
+    ]
+    .into_iter()
+    .filter(move |&(table, _, differs)| differs && old.shown[table] == new.shown[table])
+    .map(move |(table, key, _)| format!("pools.{}.{table}.{key}", new.pool.name))
 }
 
 #[cfg(test)]
@@ -214,6 +220,8 @@ mod tests {
         let probe = "health = { probe = 'mqtt', password = 'A.secret' }";
         let routing = "health = { password = 'A.secret', routing = { topic = 'probe' } }";
         let both = routing.replace("password", "probe = 'mqtt', password");
+        let headers = "health = { probe = 'http', headers = { authorization = 'A.secret' } }";
+        let beside_http = routing.replace("password", "probe = 'http', password");
         let load = |login| format!("outlier.degrade = true\nload = {{ {login} }}");
         let token = load("token_file = 'A.secret'");
         let password = load("user = 'a', password_file = 'A.secret'");
@@ -226,6 +234,8 @@ mod tests {
             ("", probe, "pools.one.health.password"),
             ("", routing, "pools.one.health.password"),
             ("", both.as_str(), "pools.one.health.password"),
+            ("", beside_http.as_str(), "pools.one.health.password"),
+            ("", headers, "pools.one.health.headers"),
             ("", token.as_str(), "pools.one.load.token_file"),
             ("", password.as_str(), "pools.one.load.password_file"),
             (rewrite, "", "listeners.mqtt.mqtt.rewrite.password"),
