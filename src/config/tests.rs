@@ -154,6 +154,16 @@ fn the_last_harmless_value_gives_no_warning_and_the_next_gives_one() {
 }
 
 #[test]
+fn join_timeout_is_compared_once_with_each_pool_that_rules_name() {
+    let [harmless, doubtful] = both(
+        "listener.rules = [{ client_id = 'a*', pool = 'q' }, { client_id = 'b*', pool = 'q' }]; \
+         pools.q.endpoints = ['127.0.0.12:1883']; pools.q.connect_timeout = '<20000|20001>ms'",
+    );
+    assert_eq!(load(&harmless).unwrap().warnings, []);
+    assert_eq!(paths(&load(&doubtful).unwrap().warnings), ["listeners[0].join_timeout"]);
+}
+
+#[test]
 fn a_drain_waits_for_the_longer_of_its_delay_and_the_caches_of_resolvers() {
     let keys = both(&format!("{NAME_SERVER}; name_server.ttl = '10s'; drain.delay = '<10|12>s'"));
     let delays = keys.map(|keys| load(&keys).unwrap().config.drain.delay);

@@ -39,8 +39,11 @@ pub(super) fn check(
         if let Some(pool) = legacy {
             legacy::check_pool(context, path, pool);
         }
-        for rule in &listener.rules {
-            if let Some(pool) = pools.get(&rule.pool).filter(|_| rule.pool != listener.pool) {
+        let route_pools = listener.routes.iter().flatten().map(|(_, pool)| pool);
+        let rule_pools = listener.rules.iter().map(|rule| &rule.pool);
+        for name in route_pools.chain(rule_pools).collect::<BTreeSet<_>>() {
+            if let Some(pool) = pools.get(name).filter(|_| *name != listener.pool) {
+                timeouts::join(context, path, listener, pool);
                 timeouts::fallback(context, path, listener, pool);
             }
         }

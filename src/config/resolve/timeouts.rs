@@ -97,7 +97,12 @@ pub(super) fn fallback(
 }
 
 /// One broker that does not answer must not use up the time of all.
-fn join(context: &ConfigContext<'_>, path: &str, listener: &ListenerSettings, config: &PoolConfig) {
+pub(super) fn join(
+    context: &ConfigContext<'_>,
+    path: &str,
+    listener: &ListenerSettings,
+    config: &PoolConfig,
+) {
     let pool = &config.pool;
     let join = listener.relay.join_timeout;
     let connack = match listener.protocol {
