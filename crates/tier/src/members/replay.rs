@@ -18,7 +18,7 @@ pub const SESSIONS_MAX: usize = 8192;
 /// Sessions that are silent for this long may be forgotten: twice the width of the timestamp window.
 pub const SESSION_IDLE: Duration = Duration::from_secs(120);
 
-/// For [`ReplayWindow::knows`]: the width of the timestamp window.
+/// For [`ReplayWindow::knows`]: half the width of the timestamp window.
 const SESSION_RECENT: Duration = Duration::from_secs(30);
 
 /// The random half of a nonce, new at each start of a sender.
