@@ -2,7 +2,8 @@
 # Builds a release from this repository's history, for the tests of a mixed tier, and prints the path of its binary:
 # ./scripts/build-released.sh [COMMIT, by default the last release]
 #
-# It prints nothing if the history lacks that commit, as in a shallow clone. The binary is unoptimised, and is kept in target/released.
+# It prints nothing without git, or if the history lacks that commit, as in a shallow clone.
+# The binary is unoptimised, and is kept in target/released.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -146,16 +146,16 @@ run_instructions() {
     ./scripts/testbed.sh instructions --check "$TIDEGATE"
 }
 
-# acceptance MARKS: runs the quick acceptance tests that have these marks.
+# acceptance MARKS [OPTION OF PYTEST]...: runs the quick acceptance tests that have these marks.
 acceptance() {
     binaries
     local selection=() released
     released=${RELEASED:-$(./scripts/build-released.sh)}
     if [ -z "$released" ]; then
-        skip_unavoidably "the mixed tier" "this clone lacks the commit of the last release"
+        skip_unavoidably "the mixed tier" "git is missing, or this clone lacks the commit of the last release"
         selection=(-k "not mixed_tier")
     fi
-    RELEASED=$released ./scripts/testbed.sh acceptance --quick -m "$1" "${selection[@]}"
+    RELEASED=$released ./scripts/testbed.sh acceptance --quick -m "$1" "${selection[@]}" "${@:2}"
 }
 
 # older_release MARKS: runs the tests of a mixed tier once more, with the release before the last one, unless RELEASED chooses the release.
@@ -164,7 +164,7 @@ older_release() {
     local older
     older=$(./scripts/build-released.sh "$OLDER_RELEASE")
     if [ -z "$older" ]; then
-        skip_unavoidably "the mixed tier with $OLDER_RELEASE" "this clone lacks that commit"
+        skip_unavoidably "the mixed tier with $OLDER_RELEASE" "git is missing, or this clone lacks that commit"
     else
         RELEASED=$older ./scripts/testbed.sh acceptance --quick -m "$1" -k mixed_tier
     fi
@@ -242,7 +242,7 @@ run_demo() { in_real_time cargo run "${BUILD[@]}" --example demo -- --once; }
 run_acceptance() {
     run_untimed
     in_real_time acceptance "timed and not alone"
-    in_real_time acceptance alone
+    in_real_time acceptance alone --numprocesses=0
     in_real_time older_release timed
 }
 
@@ -300,6 +300,7 @@ second_gate() {
     if [ "${TEST_ACCEPTANCE-}" != no ]; then sections "$1" guide page imports; else skip "acceptance, guide, page, imports" "TEST_ACCEPTANCE=no"; fi
     sections deb
     skip_unavoidably "the acceptance tests at full size" "they run on request: scripts/testbed.sh acceptance"
+    skip_unavoidably "the simulations of large tiers" "they run on request: scripts/sim.sh"
     skip_unavoidably "the chart on a Kubernetes" "it runs on request: scripts/testbed.sh kubernetes"
     skip_unavoidably "advisories of the dependencies" "they need the internet; run ./scripts/test.sh advisories"
 }
@@ -326,6 +327,8 @@ wait_job() {
     local status=0
     section "$1, in the background"
     wait "${job_pids[$1]}" || status=$?
+    # A test that hangs outlives the cargo that was ended for it.
+    [ "$status" -eq 0 ] || kill -- "-${job_pids[$1]}" 2>/dev/null || true
     unset "job_pids[$1]"
     sed 's/^\(==>\|<==\)/    &/' "$scratch/$1.log"
     section_end

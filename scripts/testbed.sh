@@ -25,7 +25,7 @@ command_acceptance() {
 #   testbed.sh bench --agree ONE OTHER     compares the results in two folders
 #   testbed.sh bench --publish             writes the results into docs/performance.md and README.md, unless they contradict themselves
 # Envoy takes part if it is on the PATH.
-# TIDEGATE is the binary to measure, by default this checkout built as it ships (profile `dist`). TIDEGATE_B is a second binary to compare
+# TIDEGATE is the binary to measure, by default this checkout with the profile that ships (`dist`). TIDEGATE_B is a second binary to compare
 # it with: --contenders tidegate,tidegate-b. Results are stored per row in --out (target/bench). A run replaces only the rows that it
 # measures; table.md and results.json contain all rows.
 command_bench() {

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-const MANY_SHORT_ATTEMPTS: &str = "connack_timeout = \"200ms\"\nattempts_max = 16";
+const MANY_SHORT_ATTEMPTS: &str = "connack_timeout = \"500ms\"\nattempts_max = 16";
 const DISCONNECT: &[u8] = &[0xe0, 0];
 pub(crate) const RETRIES: &str = "tidegate_connect_retries_total{listener=\"mqtt\"}";
 

@@ -5,7 +5,7 @@ a time. Kernel work is not included: `scripts/testbed.sh bench --only 'syscalls-
 
 OLD NEW   compares binaries
 --check   fails if a figure is above that in instructions.json by more than its tolerance. With a different compiler, C library or
-          processor type, it prints the differences and reports a skip.
+          processor type, it prints the differences and reports a skip, which is a failure in CI.
 --write   updates instructions.json; commit it together with the change that caused the new figures
 The last two take one binary, by default TIDEGATE or the one that ships.
 In a build of several units, what is inlined changes with unrelated code.
@@ -319,7 +319,8 @@ def record(folder: pathlib.Path, binary: str, tls: ssl.SSLContext) -> int:
         for _ in range(CHANGES):
             visit(sender.address, Load("plain", 1), tls)
             time.sleep(0.02)
-        with urllib.request.urlopen(f"http://{receiver.address}:9090/api/v1/members", timeout=TIMEOUT) as answer:
+        without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with without_proxy.open(f"http://{receiver.address}:9090/api/v1/members", timeout=TIMEOUT) as answer:
             if len(json.load(answer)["members"]) != 2:
                 sys.exit("the two instances have not formed a tier")
     finally:
@@ -391,6 +392,6 @@ def main() -> None:
         grown += growth > growth_max
     if grown and known["taken with"] != circumstances():
         reason = f"the figures were taken with {known['taken with']}, and this is {circumstances()}"
-        skip("the limit on instructions", reason, is_avoidable=False)
+        skip("the limit on instructions", f"{reason}; scripts/testbed.sh instructions --write takes new ones")
     elif grown:
         sys.exit("A change made these dearer. If it is worth that, commit the new figures with it: scripts/testbed.sh instructions --write")
