@@ -29,11 +29,15 @@ pub(crate) fn table(tier: &Tier, index: usize, more: &str) -> String {
 
 /// `count` instances, of which the first `named` have a name server.
 async fn start(count: usize, named: usize) -> (Tier, FakeBroker) {
+    start_with_ttl(count, named, "1s").await
+}
+
+async fn start_with_ttl(count: usize, named: usize, ttl: &str) -> (Tier, FakeBroker) {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     for index in 0..count {
         let table = if index < named { table(&tier, index, "") } else { String::new() };
-        tier.spawn(index, |text| text.insert_str(0, &table));
+        tier.spawn(index, |text| text.insert_str(0, &table.replace("1s", ttl)));
     }
     for index in 0..count {
         tier.wait_members(index, count as u64).await;
@@ -89,7 +93,8 @@ fn edit(tier: &Tier, change: impl FnOnce(&str) -> String) {
 
 #[tokio::test]
 async fn an_instance_leaves_the_answers_when_it_dies_and_before_it_stops_accepting() {
-    let (mut tier, _broker) = start(3, 3).await;
+    // The late client has to come within the TTL.
+    let (mut tier, _broker) = start_with_ttl(3, 3, "30s").await;
     wait_answer(&tier, 0, &[0, 1, 2]).await;
     tier.kill(2);
     wait_answer(&tier, 0, &[0, 1]).await;
@@ -97,9 +102,10 @@ async fn an_instance_leaves_the_answers_when_it_dies_and_before_it_stops_accepti
     wait_answer(&tier, 1, &[0]).await;
     assert_eq!(connect(&tier, 1, "late").await.1, 0, "drain.delay is 0s, but the TTL counts");
     wait_answer(&tier, 0, &[0]).await;
-    let (_, output) = run(&tier, &["name"]).await;
+    // The closed port may be noticed before the loss.
+    let is_lost = |output: &String| output.contains("it is lost");
+    let output = wait::for_value("the loss", async || run(&tier, &["name"]).await.1, is_lost).await;
     for part in [
-        "it is lost",
         "mqtt.example. 3600 IN NS lb-0.example.",
         &format!("lb-0.example. 3600 IN A {}", tier.ip(0)),
     ] {

@@ -184,6 +184,28 @@ fn flood(addr: SocketAddr, is_over: &Arc<AtomicBool>) -> Vec<std::thread::JoinHa
 }
 
 #[test]
+fn a_probe_among_more_incomplete_requests_than_the_limit_is_answered() {
+    let server = start_server(Some("s3cret"), |limits| limits.connections = 16);
+    let send = |request: &str| {
+        let mut stream = server.connect();
+        // The server may have closed an incomplete one already.
+        stream.write_all(request.as_bytes()).ok();
+        stream
+    };
+    let incomplete = || (0..48).map(|_| send("GET /healthz HT")).collect::<Vec<_>>();
+    let token = "Authorization: Bearer s3cret\r\n";
+    for (path, headers) in [("/healthz", ""), ("/readyz", ""), ("/metrics", token)] {
+        let mut before = incomplete();
+        let mut probe = send(&format!("GET {path} HTTP/1.1\r\nHost: lb-1\r\n{headers}\r\n"));
+        let _after = incomplete();
+        assert_eq!(read_response(&mut probe).status, 200, "{path}");
+        assert!(is_closed(&mut before[0]));
+    }
+}
+
+// The server's thread has a low priority, so on a busy machine it takes minutes to get through the flood.
+#[test]
+#[ignore = "depends on real time"]
 fn a_flood_of_incomplete_requests_does_not_block_probes() {
     let server = start_server(Some("s3cret"), |_| {});
     let is_over = Arc::new(AtomicBool::new(false));
