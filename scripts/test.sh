@@ -12,6 +12,10 @@
 # TEST_ACCEPTANCE=no  skips the tests with real brokers, proxies and a browser in the second gate
 # TEST_CLUSTER=no     skips the cluster of containers; `all` runs all of its scenarios
 set -euo pipefail
+# They are relative to the caller's folder.
+for name in TIDEGATE LOADGEN RELEASED; do
+    if [ -n "${!name-}" ]; then export "$name=$(realpath --canonicalize-missing "${!name}")"; fi
+done
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
@@ -96,7 +100,7 @@ run_tools() {
 binaries() {
     run_tools
     if [ -z "${LOADGEN-}" ]; then
-        cargo build "${BUILD[@]}" --workspace --quiet --bins --example loadgen
+        cargo build "${BUILD[@]}" --workspace --bins --example loadgen
         # For the test that preloads a library, which a static binary ignores.
         export LOADGEN=$debug/examples/loadgen TIDEGATE_DYNAMIC=$debug/tidegate
     fi
@@ -229,15 +233,23 @@ in_real_time() {
     [ "$status" -ne 0 ] || return 0
     ./scripts/testbed.sh busy || control=$?
     if [ "$control" -eq 2 ]; then
-        printf 'machine too busy: "%s" has no result\n' "$section_name"
+        printf 'machine too busy: "%s" has failed, and the load may be the cause\n' "$section_name"
         exit 2
     fi
     return "$status"
 }
 
-run_timed() { in_real_time cargo test "${BUILD[@]}" --workspace --test it --quiet -- --ignored --test-threads "$((2 * $(nproc)))"; }
+# These two build first, because a busy machine is no excuse for a failed build.
+run_timed() {
+    run_build
+    in_real_time cargo test "${BUILD[@]}" --workspace --lib --test it --quiet -- \
+        --ignored --skip simulation:: --test-threads "$((2 * $(nproc)))"
+}
 
-run_demo() { in_real_time cargo run "${BUILD[@]}" --example demo -- --once; }
+run_demo() {
+    cargo build "${BUILD[@]}" --example demo
+    in_real_time cargo run "${BUILD[@]}" --example demo -- --once
+}
 
 run_acceptance() {
     run_untimed
@@ -356,19 +368,28 @@ conclude() {
     printf '%s: %d skipped, the rest passed in %d s\n' "$*" "$(wc -l <"$scratch/listed")" "$SECONDS"
 }
 
+reject() {
+    printf '%s\n' "$1" >&2
+    exit 64
+}
+
 case "$*" in
 --list) exec sed -n 's/^run_\([a-z]*\)() .*/\1/p' scripts/test.sh ;;
 --help | -h) exec sed -n '2,/^set /s/^# \?//p' scripts/test.sh ;;
 "" | --all | --steady) unset TIDEGATE LOADGEN ;;
+-* | *" -"*) reject "usage: $0 [--all | --steady | --list | --help | SECTION...]" ;;
 *)
     for name in "$@"; do
-        declare -F -- "run_$name" >/dev/null || { printf 'no section "%s"; --list names them\n' "$name" >&2 && exit 64; }
+        declare -F -- "run_$name" >/dev/null || reject "no section \"$name\"; --list names them"
     done
+    [ -z "${TIDEGATE-}" ] || "$TIDEGATE" --version >/dev/null || reject "TIDEGATE is no working binary: $TIDEGATE"
     ;;
 esac
 
 scratch=$(mktemp -d)
 trap finish EXIT
+# An interrupted pytest exits with 2, which means "too busy" here.
+trap 'exit 130' INT
 export TIDEGATE_SKIPS=$scratch/skips PYTEST_PLUGINS=testbed.machine
 printf 'Nothing is installed on this machine. What the tests need and do not find goes into %s.\n' "$TIDEGATE_TOOLS"
 case "$*" in

@@ -13,7 +13,7 @@ set -euo pipefail
 #
 #   testbed.sh acceptance [--quick] [OPTION OF PYTEST]...     for example -k dns
 #
-# RELEASED is the binary of an earlier release, for the mixed tier.
+# RELEASED is the binary of an earlier release, for the mixed tier. scripts/build-released.sh builds one.
 command_acceptance() {
     exec "$scripts_dir/acceptance/all.sh" "$@"
 }
@@ -56,7 +56,7 @@ command_busy() {
 #
 #   testbed.sh cluster [--binary FILE] [--keep] [--list | SCENARIO...]
 command_cluster() {
-    exec "$scripts_dir/test-cluster.sh" "$@"
+    exec "$scripts_dir/test-cluster.sh" ${TIDEGATE:+--binary "$TIDEGATE"} "$@"
 }
 
 # Measures the cost of clustering: CPU and bytes per instance, and the age of records.
@@ -322,5 +322,7 @@ elif ! declare -F -- "command_$1" >/dev/null; then
 elif [ "$action" = describe ]; then
     describe "$1"
 else
+    # The program's own help may come only after a build.
+    case ${2-} in --help | -h) describe "$1" && printf '\n' ;; esac
     "command_$1" "${@:2}"
 fi

@@ -7,7 +7,7 @@ OLD NEW   compares binaries
 --check   fails if a figure is above that in instructions.json by more than its tolerance. With a different compiler, C library or
           processor type, it prints the differences and reports a skip, which is a failure in CI.
 --write   updates instructions.json; commit it together with the change that caused the new figures
-The last two take one binary, by default TIDEGATE or the one that ships.
+The last two take one binary, by default the one that ships, for which the figures hold. --check also takes it from TIDEGATE.
 In a build of several units, what is inlined changes with unrelated code.
 """
 
@@ -377,7 +377,9 @@ def main() -> None:
     if len(args.binaries) > 1 if args.check or args.write else not args.binaries:
         parser.error("either binaries, or --check or --write with one at most")
     known = json.loads(FIGURES.read_text()) if args.check else {"figures": {}}
-    binaries = args.binaries or [os.environ.get("TIDEGATE") or build()]
+    given = None if args.write else os.environ.get("TIDEGATE")
+    binaries = args.binaries or [given or build()]
+    print("counting in", *binaries, flush=True)
     found = [measure(binary) for binary in binaries]
     print("| instructions |" + "".join(f" {binary[-30:]} |" for binary in binaries) + "\n|---" + "|---" * len(found) + "|")
     for name in found[0]:
