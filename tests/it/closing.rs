@@ -148,7 +148,8 @@ async fn a_job_is_shown_and_leaves_no_mark_when_it_is_called_off() {
     let address = broker.addr();
     post(&tier, &format!("endpoints/{address}/empty?rate=1")).await;
     fleet.wait_closed(1).await;
-    let (_, closing) = api(&tier, 0, "GET", "closing?tier").await;
+    let has_job = |now: &Value| !now["jobs"][0].is_null();
+    let closing = wait_for(&tier, "closing?tier", wait::DEADLINE, has_job).await;
     let (_, status) = run_cli(&tier, 1, &["status"]);
     let left = tier.metric(1, "tidegate_closing_connections{cause=\"empty\"}").await;
     set_drain(&tier, 2, address, false).await;

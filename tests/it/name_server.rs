@@ -265,10 +265,11 @@ async fn level(named: usize, choose: impl AsyncFn(&Tier) -> usize) -> ([u64; 2],
         is_ok && output.contains(&format!("{moved} move")) && !output.contains("not take part"),
         "{output}"
     );
+    for _ in 0..15 {
+        let closed = tokio::time::timeout(wait::DEADLINE, clients.join_next()).await;
+        add(&mut clients, choose(&tier).await, closed.expect("a close").unwrap().unwrap()).await;
+    }
     wait::until_async("the job ends", async || {
-        while let Some(closed) = clients.try_join_next() {
-            add(&mut clients, choose(&tier).await, closed.unwrap()).await;
-        }
         get(&tier, 0, "closing").await["jobs"] == Value::Array(Vec::new())
     })
     .await;

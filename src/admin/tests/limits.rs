@@ -2,6 +2,9 @@
 
 use super::*;
 
+/// Long enough for a test on a busy machine to send its request after it has connected.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
 #[test]
 fn bodies_are_read_up_to_their_limit() {
     let server = start_server(None, |_| {});
@@ -43,7 +46,7 @@ fn bytes_that_are_no_http_close_the_connection() {
 
 #[test]
 fn slow_and_silent_requests_are_cut() {
-    let server = start_server(None, |limits| limits.request_timeout = Duration::from_millis(300));
+    let server = start_server(None, |limits| limits.request_timeout = REQUEST_TIMEOUT);
     // A second request on a connection has no more time than the first one.
     let mut second = server.connect();
     assert_eq!(keep_alive(&mut second).status, 200);
@@ -65,7 +68,7 @@ fn slow_and_silent_requests_are_cut() {
 
 #[test]
 fn idle_connections_outlive_the_request_timeout() {
-    let server = start_server(None, |limits| limits.request_timeout = Duration::from_millis(300));
+    let server = start_server(None, |limits| limits.request_timeout = REQUEST_TIMEOUT);
     let mut idle = server.connect();
     assert_eq!(keep_alive(&mut idle).status, 200);
     // This connection was opened after the response and closed for its silence. So the request timeout has passed since the response.
@@ -86,7 +89,7 @@ fn a_client_that_reads_no_response_is_closed() {
     let server = start_server(None, |limits| {
         limits.connections = 1;
         limits.idle_timeout = Duration::from_millis(300);
-        limits.request_timeout = Duration::from_millis(300);
+        limits.request_timeout = REQUEST_TIMEOUT;
     });
     let mut stuck = server.connect();
     stuck.set_write_timeout(Some(NEVER)).unwrap();

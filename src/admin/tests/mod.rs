@@ -497,7 +497,11 @@ fn keep_alive(stream: &mut TcpStream) -> TestResponse {
 
 /// Whether the server closed the connection, by end of file or reset, without sending a byte.
 fn is_closed(stream: &mut TcpStream) -> bool {
-    !matches!(stream.read(&mut [0; 1]), Ok(1..))
+    match stream.read(&mut [0; 1]) {
+        Ok(bytes) => bytes == 0,
+        // The read timeout is no close.
+        Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
+    }
 }
 
 pub(crate) fn client() -> ClientView {
