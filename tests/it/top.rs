@@ -9,6 +9,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// An admin API with these responses, by path without query. Other paths are unknown, as in an earlier release.
 struct Recording {
@@ -281,6 +283,21 @@ impl Terminal {
         self.keys.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
     }
 
+    /// The library may notice a key that comes together with a new size only with the next key. Each key is drawn, so quick repeats would
+    /// pile up on a busy machine.
+    async fn press_until(&mut self, key: &str, what: &str, is_done: impl Fn(&Self) -> bool) {
+        let mut due = Instant::now();
+        wait::until(what, || {
+            if Instant::now() >= due {
+                due = Instant::now() + Duration::from_secs(1);
+                // The program may just have ended.
+                self.keys.as_mut().unwrap().write_all(key.as_bytes()).ok();
+            }
+            is_done(self)
+        })
+        .await;
+    }
+
     fn file(&self, name: &str) -> String {
         let text = std::fs::read_to_string(self.folder.path().join(name)).unwrap_or_default();
         text.trim().to_owned()
@@ -314,6 +331,7 @@ impl Drop for Terminal {
 
 #[tokio::test]
 async fn a_terminal_is_drawn_resized_and_restored() {
+    let began = Instant::now();
     let recording = Recording::start(any(), current_responses());
     let mut terminal = Terminal::start(recording.addr);
     for part in ["Problems", "Brokers", "10.0.0.12:1883", "meter-7", "Listeners"] {
@@ -329,19 +347,13 @@ async fn a_terminal_is_drawn_resized_and_restored() {
             Command::new("stty").args(["-F", &tty, "cols", columns, "rows", rows]).status();
         assert!(resized.unwrap().success());
     }
-    // The library may notice a key that comes together with a new size only with the next key.
-    wait::until("a filter is typed", || {
-        terminal.press("/");
-        terminal.shown().contains("rows with")
-    })
-    .await;
-    terminal.press("\rq");
+    terminal.press_until("/", "a filter is typed", |it| it.shown().contains("rows with")).await;
+    terminal.press("\r");
+    terminal.press_until("q", "it quits", |it| !it.file("code").is_empty()).await;
     assert_eq!(terminal.end().await, "0", "{}", terminal.file("errors"));
-    // A few seconds at most have passed.
-    assert!(
-        recording.request_count("/api/v1/status") <= 8
-            && recording.request_count("/api/v1/problems") <= 4
-    );
+    let seconds = usize::try_from(began.elapsed().as_secs()).unwrap();
+    assert!(recording.request_count("/api/v1/status") <= 1 + seconds / 2);
+    assert!(recording.request_count("/api/v1/problems") <= 1 + seconds / 5);
 }
 
 #[tokio::test]
