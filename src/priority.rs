@@ -29,9 +29,18 @@ thread_local! {
     pub(crate) static SIMULATED_PAUSE: Cell<Option<fn()>> = const { Cell::new(None) };
 }
 
-/// Lowers the priority of the calling thread; on Linux, niceness is per thread. If a sandbox refuses that, the priority stays.
+/// Lowers the priority of a thread that serves operators.
 pub(crate) fn lower() {
-    rustix::process::nice(NICENESS).ok();
+    lower_by(NICENESS);
+}
+
+/// Lowers the priority of the calling thread; on Linux, niceness is per thread. If a sandbox refuses that, the priority stays.
+///
+/// It also stays in a debug build. That needs many times the processor time, so beside other load its replies would miss their deadlines.
+pub(crate) fn lower_by(niceness: i32) {
+    if !cfg!(debug_assertions) {
+        rustix::process::nice(niceness).ok();
+    }
 }
 
 /// Runs the threads that wait for this core. Call it between short pieces of work, and without a lock that workers need.

@@ -65,8 +65,7 @@ impl ServerThread {
         let run = move || match register(sockets) {
             Ok((runtime, sockets)) => {
                 report.send(Ok(())).ok();
-                // On Linux this concerns the calling thread alone. Where it is forbidden, the thread keeps the usual priority.
-                rustix::process::nice(NICENESS).ok();
+                crate::priority::lower_by(NICENESS);
                 let serving = stopped.run_until_cancelled(serve(sockets, zone, counts));
                 LocalSet::new().block_on(&runtime, serving);
             }

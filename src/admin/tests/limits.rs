@@ -206,7 +206,7 @@ fn a_probe_among_more_incomplete_requests_than_the_limit_is_answered() {
     }
 }
 
-// The server's thread has a low priority, so on a busy machine it takes minutes to get through the flood.
+// On a busy machine, the flood's threads leave too little time to that of the server.
 #[test]
 #[ignore = "depends on real time"]
 fn a_flood_of_incomplete_requests_does_not_block_probes() {
