@@ -282,8 +282,10 @@ async fn a_command_warns_when_its_order_cannot_be_stored() {
     let (good, output) = run_cli(&tier, 0, &["drain", &broker, "--force"]);
     assert!(good && output.contains("warning: not stored"), "{output}");
     std::fs::remove_dir(in_the_way).unwrap();
-    let (good, output) = run_cli(&tier, 0, &["ban", "127.7.0.6"]);
-    assert!(good && !output.contains("not stored"), "{output}");
+    // A command waits a second for a slow disk, and then reports the attempt before.
+    let ban = async || run_cli(&tier, 0, &["ban", "127.7.0.6"]);
+    wait::for_value("no warning", ban, |(good, output)| *good && !output.contains("not stored"))
+        .await;
 }
 
 #[tokio::test]

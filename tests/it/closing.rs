@@ -113,7 +113,7 @@ async fn start(members: usize, brokers: [SocketAddr; 2], more: &str) -> Tier {
     for index in 0..members {
         tier.spawn(index, |text| {
             let handover =
-                format!("workers = 1, handover = \"{index}.sock\", handover_drain = \"1s\"");
+                format!("workers = 1, handover = \"{index}.sock\", handover_drain = \"0s\"");
             *text = text.replace("workers = 1", &handover).replace("rate = 1000000", "rate = 10");
         });
     }

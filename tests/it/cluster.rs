@@ -386,7 +386,8 @@ async fn a_drain_waits_for_clients_of_all_members_on_a_broker_that_dns_has_dropp
     assert!(stderr.contains("3 connections left on"), "{stderr}");
     drop(clients);
     tier.command(0, &["drain", &gone, "--wait"]).await;
-    for index in 0..3 {
+    assert_eq!(tier.total(0).await, 0);
+    for index in 1..3 {
         tier.wait_total(index, 0).await;
     }
 }
@@ -723,19 +724,20 @@ async fn shared_probes_come_from_one_member() {
     )
     .await;
     let broker = &brokers[0];
-    // A few connections may date from before the members knew each other.
-    let first = broker.accepted() + 6;
-    broker.wait_accepted(first + 12).await;
-    let mut probers: Vec<_> = (first..first + 11)
-        .map(|number| {
-            let bytes = broker.received(number);
-            let text = String::from_utf8_lossy(&bytes);
-            let at = text.find("lb-").expect("a probe names its instance");
-            text[at..at + 4].to_owned()
-        })
-        .collect();
-    probers.dedup();
-    assert_eq!(probers.len(), 1, "{probers:?}");
+    let prober = |number| {
+        let text = String::from_utf8_lossy(&broker.received(number)).into_owned();
+        text.find("lb-").map(|at| text[at..at + 4].to_owned())
+    };
+    // All members probe until they know each other's endpoints.
+    let next_probers = async || {
+        let first = broker.accepted();
+        broker.wait_accepted(first + 12).await;
+        (first..first + 11).map(prober).collect::<Vec<_>>()
+    };
+    wait::for_value("one member probes", next_probers, |names| {
+        names.iter().all(|name| name.is_some() && *name == names[0])
+    })
+    .await;
     for index in 0..3 {
         assert_eq!(tier.eligible(index).await, 1);
     }
