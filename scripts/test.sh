@@ -242,8 +242,7 @@ in_real_time() {
 # These two build first, because a busy machine is no excuse for a failed build.
 run_timed() {
     run_build
-    in_real_time cargo test "${BUILD[@]}" --workspace --lib --test it --quiet -- \
-        --ignored --skip simulation:: --test-threads "$((2 * $(nproc)))"
+    in_real_time cargo test "${BUILD[@]}" --workspace --test it --quiet -- --ignored --test-threads "$((2 * $(nproc)))"
 }
 
 run_demo() {

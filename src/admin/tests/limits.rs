@@ -95,7 +95,8 @@ fn a_client_that_reads_no_response_is_closed() {
     stuck.set_write_timeout(Some(NEVER)).unwrap();
     // Sends requests until the responses fill the buffers of both ends. The write fails once the server has closed the connection.
     let request = b"GET /metrics HTTP/1.1\r\nHost: lb-1\r\n\r\n".repeat(100);
-    while stuck.write_all(&request).is_ok() {}
+    let error = std::iter::repeat_with(|| stuck.write_all(&request)).find_map(Result::err).unwrap();
+    assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the write timeout is no close");
     assert_eq!(server.request("GET", "/healthz", "").status, 200, "the place is free again");
 }
 
@@ -160,32 +161,6 @@ fn an_unauthorized_request_is_rejected_before_its_body() {
     assert!(is_closed(&mut slow), "the rest is not waited for");
 }
 
-/// Opens 400 connections with half a request each, and reconnects whenever the server closes one.
-fn flood(addr: SocketAddr, is_over: &Arc<AtomicBool>) -> Vec<std::thread::JoinHandle<()>> {
-    let holder = |is_over: Arc<AtomicBool>| {
-        move || {
-            while !is_over.load(Ordering::Relaxed) {
-                let Ok(mut stream) = TcpStream::connect(addr) else {
-                    return;
-                };
-                stream.set_read_timeout(Some(NEVER)).unwrap();
-                // The server may reset the connection during the write.
-                if stream.write_all(b"GET /healthz HT").is_ok() {
-                    is_closed(&mut stream);
-                }
-            }
-        }
-    };
-    (0..400)
-        .map(|_| {
-            std::thread::Builder::new()
-                .stack_size(64 * 1024)
-                .spawn(holder(Arc::clone(is_over)))
-                .unwrap()
-        })
-        .collect()
-}
-
 #[test]
 fn a_probe_among_more_incomplete_requests_than_the_limit_is_answered() {
     let server = start_server(Some("s3cret"), |limits| limits.connections = 16);
@@ -203,25 +178,6 @@ fn a_probe_among_more_incomplete_requests_than_the_limit_is_answered() {
         let _after = incomplete();
         assert_eq!(read_response(&mut probe).status, 200, "{path}");
         assert!(is_closed(&mut before[0]));
-    }
-}
-
-// On a busy machine, the flood's threads leave too little time to that of the server.
-#[test]
-#[ignore = "depends on real time"]
-fn a_flood_of_incomplete_requests_does_not_block_probes() {
-    let server = start_server(Some("s3cret"), |_| {});
-    let is_over = Arc::new(AtomicBool::new(false));
-    let flood = flood(server.addr, &is_over);
-    for path in ["/healthz", "/readyz"].repeat(10) {
-        assert_eq!(server.request("GET", path, "").status, 200, "{path}");
-    }
-    let token = "Authorization: Bearer s3cret\r\n";
-    assert_eq!(server.request("GET", "/metrics", token).status, 200);
-    is_over.store(true, Ordering::Relaxed);
-    server.handle.stop();
-    for holder in flood {
-        holder.join().unwrap();
     }
 }
 

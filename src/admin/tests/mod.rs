@@ -422,8 +422,9 @@ fn start_server(token: Option<&str>, change: impl FnOnce(&mut AdminLimits)) -> T
         gate: Mutex::default(),
     };
     let backend = Arc::new(backend);
-    let mut limits =
-        AdminLimits { request_timeout: NEVER, idle_timeout: NEVER, ..AdminLimits::default() };
+    // Longer than a read waits, or a timeout would pass for the close that a test expects.
+    let (request_timeout, idle_timeout) = (10 * NEVER, 10 * NEVER);
+    let mut limits = AdminLimits { request_timeout, idle_timeout, ..AdminLimits::default() };
     change(&mut limits);
     let api = AdminApi::start(Arc::<FakeBackend>::clone(&backend)).unwrap();
     let handle = start_with(limits, settings, api.clone(), listener).unwrap();
