@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-export TIDEGATE_SIM_SEEDS=${1:-5000}
+export TIDEGATE_SIM_SEEDS=${1:-5000} TIDEGATE_SIM_FULL=1
 # Debug assertions stay on, because they check the invariants.
 export CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true
 filter=${2:-}

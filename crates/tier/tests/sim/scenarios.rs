@@ -1,14 +1,14 @@
 //! Tests: the acceptance numbers of the design, in full size. Each prints its result.
 //!
-//! Unoptimised builds use a fifth of the connections, unless `TIDEGATE_SIM_FULL` is set.
+//! They use a fifth of the connections, unless `TIDEGATE_SIM_FULL` is set.
 
 use crate::world::{Behaviour, Setup, World};
 use std::time::Duration;
 use tidegate_tier::members::timing::gap;
 
-/// Whether to use all connections. A pick takes ten times as long in an unoptimised build.
-fn full() -> bool {
-    !cfg!(debug_assertions) || std::env::var_os("TIDEGATE_SIM_FULL").is_some()
+/// Whether to run in full size, as `scripts/sim.sh` does.
+pub(crate) fn full() -> bool {
+    std::env::var_os("TIDEGATE_SIM_FULL").is_some()
 }
 
 fn scaled(connections: u32) -> u32 {

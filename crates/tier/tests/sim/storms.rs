@@ -84,7 +84,7 @@ impl Storm {
 
 #[test]
 fn a_storm_leaves_the_brokers_level() {
-    let seeds = if cfg!(debug_assertions) { 6 } else { 100 };
+    let seeds = if crate::scenarios::full() { 100 } else { 6 };
     for incident in INCIDENTS {
         let (mut worst, mut waited) = (0.0_f64, Duration::ZERO);
         for seed in 0..seeds {
