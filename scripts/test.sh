@@ -61,13 +61,7 @@ for module in pkgutil.walk_packages(testbed.__path__, "testbed."): __import__(mo
 
 run_build() { cargo test "${TESTS[@]}" --no-run; }
 
-run_clippy() {
-    # The codecs must also build without a TLS library.
-    cargo clippy --locked --package tidegate-wire -- -D warnings
-    cargo clippy "${BUILD[@]}" --workspace --all-targets -- -D warnings
-}
-
-run_docs() { RUSTDOC=$PWD/scripts/doc-warnings.sh cargo test "${BUILD[@]}" --workspace --doc; }
+run_clippy() { cargo clippy "${BUILD[@]}" --workspace --all-targets -- -D warnings; }
 
 run_tests() {
     # Some tests send signals with it.
@@ -117,11 +111,16 @@ run_deny() {
     fi
 }
 
-# What the simulation of the pure rules has beyond the first gate: the long tests, and more seeds.
+# The codecs must also build without a TLS library.
+run_features() { cargo clippy --locked --package tidegate-wire -- -D warnings; }
+
+run_docs() { RUSTDOC=$PWD/scripts/doc-warnings.sh cargo test "${BUILD[@]}" --workspace --doc; }
+
+# What the tests of the pure crates have beyond the first gate: the long ones, and more seeds.
 run_simulation() {
-    local simulation=(cargo test "${BUILD[@]}" --workspace --test sim --quiet --)
-    "${simulation[@]}" --ignored
-    TIDEGATE_SIM_SEEDS=80 "${simulation[@]}" --exact floor::no_arrivals_leave_the_brokers_less_level_than_the_references |
+    local tests=(cargo test "${BUILD[@]}" --workspace --quiet --test sim)
+    "${tests[@]}" --test closed -- --ignored
+    TIDEGATE_SIM_SEEDS=80 "${tests[@]}" -- --exact floor::no_arrivals_leave_the_brokers_less_level_than_the_references |
         tee "$scratch/floor"
     # Cargo also succeeds if no test has that name.
     grep --quiet ' 1 passed' "$scratch/floor"
@@ -295,14 +294,14 @@ first_gate() {
     start_job tests sections tests
     wait_job scripts
     # `tier` comes first so that the tests have begun when other commands lock the build folder.
-    sections tier docs clippy
+    sections tier clippy
     wait_job tests
 }
 
 # second_gate ACCEPTANCE: all sections that do not depend on the load, with this one for the acceptance tests.
 second_gate() {
     start_job shipped build_shipped
-    sections tools deny simulation fuzz
+    sections tools deny features docs simulation fuzz
     if docker info >/dev/null 2>&1; then start_job image ./scripts/test-deb.sh --image; fi
     if [ "${TEST_ACCEPTANCE-}" != no ] && [ -z "${RELEASED-}" ]; then start_job released build_releases; fi
     for job in "${!job_pids[@]}"; do wait_job "$job"; done

@@ -138,6 +138,7 @@ fn rounds(order: ConnectOrder, apart: Duration) -> (u32, u32) {
 }
 
 #[test]
+#[ignore = "long: the second gate runs it"]
 fn thirty_connections_are_ten_each_whatever_was_before_them() {
     for order in [ConnectOrder::InTurn, ConnectOrder::InBlocks, ConnectOrder::Shuffled] {
         for apart_us in [0, 30, 100, 300, 1000, 2000, 3000, 5000, 10_000, 100_000] {
@@ -492,6 +493,7 @@ fn the_join_rate_gives_way_before_a_client_waits_longer_than_a_second() {
 }
 
 #[test]
+#[ignore = "long: the second gate runs it"]
 fn only_the_clients_of_five_seconds_wait_for_an_endpoint_that_hangs_and_none_is_moved() {
     let mut world = World::new(Setup::new(5, 10, 9));
     world.ramp(5000, Duration::from_secs(10));

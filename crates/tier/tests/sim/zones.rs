@@ -107,6 +107,7 @@ fn clients_of_all_zones_stay_in_theirs() {
 }
 
 #[test]
+#[ignore = "long: the second gate runs it"]
 fn clients_of_a_single_zone_use_the_endpoints_of_all() {
     for per_second in [500, 10_000] {
         for zone in [0, 1] {
@@ -154,6 +155,7 @@ fn instances_without_a_zone_keep_the_tier_level() {
 }
 
 #[test]
+#[ignore = "long: the second gate runs it"]
 fn the_death_of_instances_keeps_the_bound() {
     let mut world = tier(5);
     world.ramp(3000, Duration::from_secs(3));
