@@ -36,7 +36,7 @@ pub(crate) fn lower() {
 
 /// Lowers the priority of the calling thread; on Linux, niceness is per thread. If a sandbox refuses that, the priority stays.
 ///
-/// It also stays in a debug build. That needs many times the processor time, so beside other load its replies would miss their deadlines.
+/// It also stays in a debug build, which is so slow that its replies would miss their deadlines beside other load.
 pub(crate) fn lower_by(niceness: i32) {
     if !cfg!(debug_assertions) {
         rustix::process::nice(niceness).ok();
