@@ -67,4 +67,12 @@ mod tests {
             assert_eq!((address.known().is_some(), &*address.to_string()), (is_known, text));
         }
     }
+
+    #[test]
+    fn a_text_of_a_later_release_equals_no_known_value() {
+        for (text, is_equal) in [("half_open", true), ("ejected", false), ("asleep", false)] {
+            let state = Lenient::<EndpointState>::deserialize(json!(text)).unwrap();
+            assert_eq!(state == EndpointState::HalfOpen, is_equal, "{text}");
+        }
+    }
 }

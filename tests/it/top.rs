@@ -338,6 +338,7 @@ async fn a_terminal_is_drawn_resized_and_restored() {
         terminal.wait_shown(part).await;
     }
     assert!(!terminal.shown().contains("owned\u{7}"), "a client has set the title");
+    wait::until("it asks again", || recording.request_count("/api/v1/status") > 1).await;
     terminal.press("?");
     terminal.wait_shown("Ctrl-C").await;
     terminal.press("?");

@@ -156,9 +156,11 @@ mod tests {
         history
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_new_process_continues_where_the_old_one_was() {
-        let (old, new) = (filled(3), MetricHistory::default());
+        let old = filled(3);
+        tokio::time::advance(Duration::from_millis(3200)).await;
+        let new = MetricHistory::default();
         new.resume(&old.export(usize::MAX));
         let points = |history: &MetricHistory| {
             let state = history.0.lock();
@@ -170,7 +172,7 @@ mod tests {
                 group: 1,
                 is_fine: true,
             });
-            (state.steps, of_instance, of_endpoint)
+            (state.steps, state.at, of_instance, of_endpoint)
         };
         assert_eq!(points(&new), points(&old));
     }

@@ -209,6 +209,16 @@ mod tests {
     }
 
     #[test]
+    fn a_source_that_is_no_longer_reported_has_its_capacity_back() {
+        let limit = OpenLimit { max: 8, members: 2 };
+        let member = OpenConnections::default();
+        member.apply_reports([TopSource { source: 5, amount: 8.0 }]);
+        assert!(!member.open(5, limit));
+        member.apply_reports([]);
+        assert!(member.open(5, limit));
+    }
+
+    #[test]
     fn a_lower_limit_causes_a_report_when_the_source_connects_again() {
         let tier = tier(2);
         let high = OpenLimit { max: 100, members: 2 };
