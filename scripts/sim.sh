@@ -14,7 +14,8 @@ filter=${2:-}
 cargo test --locked --release --package tidegate-tier --test sim -- --include-ignored --nocapture "$filter"
 
 # Whole instances. Their build takes minutes, so it is left out if the filter names none of their tests.
-grep -rnE '^fn ' src/simulation | grep -F -- "${filter##*::}" >/dev/null || exit 0
+name=${filter%::}
+grep -rnE '^fn ' src/simulation | grep -F -- "${name##*::}" >/dev/null || exit 0
 instances=(cargo test --locked --release --no-default-features --lib --)
 mapfile -t tests < <("${instances[@]}" --list simulation:: | sed -n 's/: test$//p' | grep -F -- "$filter")
 ((${#tests[@]})) || { printf 'no test of whole instances has run\n' >&2 && exit 1; }
