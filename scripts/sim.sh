@@ -11,11 +11,16 @@ export CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true
 filter=${2:-}
 
 # The pure rules.
-cargo test --locked --release --package tidegate-tier --test sim -- --include-ignored --nocapture "$filter"
+rules=(cargo test --locked --release --package tidegate-tier --test sim -- "$filter")
+"${rules[@]}" --include-ignored --nocapture
 
 # Whole instances. Their build takes minutes, so it is left out if the filter names none of their tests.
-name=${filter%::}
-grep -rnE '^fn ' src/simulation | grep -F -- "${name##*::}" >/dev/null || exit 0
+names=$(grep -r -A2 '^#\[test\]' src/simulation | sed -nE 's|^src/simulation/(\w+)\.rs-fn (\w+).*|simulation::\1::\2|p')
+if [[ $names != *"$filter"* ]]; then
+    [[ $("${rules[@]}" --list) != *': test'* ]] || exit 0
+    printf 'no test has "%s" in its name\n' "$filter" >&2
+    exit 1
+fi
 instances=(cargo test --locked --release --no-default-features --lib --)
 mapfile -t tests < <("${instances[@]}" --list simulation:: | sed -n 's/: test$//p' | grep -F -- "$filter")
 ((${#tests[@]})) || { printf 'no test of whole instances has run\n' >&2 && exit 1; }

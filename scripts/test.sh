@@ -2,7 +2,7 @@
 # Runs the checks: ./scripts/test.sh [--all | --steady | --list | SECTION...]
 #
 # (nothing)  the first gate: lints, unit and integration tests, the simulation, and one tier with mosquitto. It measures no time.
-# --all      the first gate, and then the second one: all the rest, on the binary that ships
+# --all      the first gate, and then the second one: all the rest, most of it on the binary that ships
 # --steady   only those sections of the second gate whose result does not depend on the machine's load
 # SECTION    only these. They take the binaries in TIDEGATE, LOADGEN and RELEASED, if set, instead of building them.
 #
@@ -241,7 +241,8 @@ in_real_time() {
 # These two build first, because a busy machine is no excuse for a failed build.
 run_timed() {
     run_build
-    in_real_time cargo test "${BUILD[@]}" --workspace --test it --quiet -- --ignored --test-threads "$((2 * $(nproc)))"
+    in_real_time cargo test "${BUILD[@]}" --workspace --lib --test it --quiet -- \
+        --ignored --skip simulation:: --test-threads "$((2 * $(nproc)))"
 }
 
 run_demo() {

@@ -56,7 +56,7 @@ command_busy() {
 #
 #   testbed.sh cluster [--binary FILE] [--keep] [--list | SCENARIO...]
 command_cluster() {
-    exec "$scripts_dir/test-cluster.sh" ${TIDEGATE:+--binary "$(realpath "$TIDEGATE")"} "$@"
+    exec "$scripts_dir/test-cluster.sh" ${TIDEGATE:+--binary "$(realpath --canonicalize-missing "$TIDEGATE")"} "$@"
 }
 
 # Measures the cost of clustering: CPU and bytes per instance, and the age of records.
