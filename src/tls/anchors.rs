@@ -31,6 +31,53 @@ pub(super) struct Anchors {
 pub(super) struct PeerChain<'a> {
     pub(super) end_entity: &'a CertificateDer<'a>,
     pub(super) intermediates: &'a [CertificateDer<'a>],
+    /// If the certificates have been rewritten, what each of them was.
+    originals: Option<Originals<'a>>,
+}
+
+impl<'a> PeerChain<'a> {
+    pub(super) const fn new(
+        end_entity: &'a CertificateDer<'a>,
+        intermediates: &'a [CertificateDer<'a>],
+    ) -> Self {
+        Self { end_entity, intermediates, originals: None }
+    }
+
+    /// A certificate of this chain as the peer has sent it. `None`: these bytes are not borrowed from the chain.
+    pub(super) fn as_sent<'c>(&self, certificate: &'c [u8]) -> Option<&'c [u8]>
+    where
+        'a: 'c,
+    {
+        match self.originals {
+            None => Some(certificate),
+            Some(originals) => Some(originals.of(certificate)?.whole),
+        }
+    }
+}
+
+/// A certificate as the peer has sent it.
+#[derive(Clone, Copy, Debug)]
+struct Original<'a> {
+    whole: &'a [u8],
+    /// The bytes that the issuer signed.
+    signed: &'a [u8],
+}
+
+/// Rewritten certificates and their originals, in the same order.
+#[derive(Clone, Copy, Debug)]
+struct Originals<'a> {
+    rewritten: &'a [CertificateDer<'static>],
+    sent: &'a [Original<'a>],
+}
+
+impl<'a> Originals<'a> {
+    /// The original of the certificate that `part` is borrowed from. It is found by address, not by content, because different
+    /// certificates can be rewritten to the same bytes.
+    fn of(&self, part: &[u8]) -> Option<Original<'a>> {
+        let mut both = self.rewritten.iter().zip(self.sent);
+        let found = both.find(|(der, _)| der.as_ptr_range().contains(&part.as_ptr()));
+        found.map(|(_, original)| *original)
+    }
 }
 
 impl Anchors {
@@ -46,7 +93,11 @@ impl Anchors {
         }
     }
 
-    pub(super) fn for_clients(anchors: Vec<TrustAnchor<'static>>) -> Self {
+    /// The caller has to apply the name constraints, both of these CAs and of a client's intermediates.
+    pub(super) fn for_clients(mut anchors: Vec<TrustAnchor<'static>>) -> Self {
+        for anchor in &mut anchors {
+            anchor.name_constraints = None;
+        }
         Self { are_for_clients: true, ..Self::new(anchors) }
     }
 
@@ -78,26 +129,25 @@ impl Anchors {
         let Some(certificates) = self.rewritten(chain) else {
             return Err(refused);
         };
-        let (ders, signed): (Vec<_>, Vec<_>) = certificates.into_iter().unzip();
-        let verifiers = algorithms.all.iter().map(|algorithm| OriginalBytesVerifier {
-            algorithm: *algorithm,
-            certificates: &ders,
-            signed: &signed,
-        });
+        let (ders, sent): (Vec<_>, Vec<_>) = certificates.into_iter().unzip();
+        let originals = Originals { rewritten: &ders, sent: &sent };
+        let verifiers = algorithms.all.iter();
+        let verifiers =
+            verifiers.map(|algorithm| OriginalBytesVerifier { algorithm: *algorithm, originals });
         let verifiers: Vec<_> = verifiers.collect();
         let algorithms: Vec<_> = verifiers.iter().map(|one| one as _).collect();
         let Some((end_entity, intermediates)) = ders.split_first() else {
             return Err(refused);
         };
-        let chain = PeerChain { end_entity, intermediates };
+        let chain = PeerChain { end_entity, intermediates, originals: Some(originals) };
         verify(chain, &self.canonical, &algorithms)
     }
 
-    /// Each certificate with canonical names, and the bytes that its issuer signed. `None`: webpki would not judge them differently.
+    /// Each certificate with canonical names, and its original. `None`: webpki would not judge them differently.
     fn rewritten<'a>(
         &self,
         chain: PeerChain<'a>,
-    ) -> Option<Vec<(CertificateDer<'static>, &'a [u8])>> {
+    ) -> Option<Vec<(CertificateDer<'static>, Original<'a>)>> {
         let mut certificates = vec![CertificateParts::read(chain.end_entity)?];
         // No path leads through an invalid certificate.
         certificates
@@ -120,7 +170,7 @@ impl Anchors {
                 .any(|(written, canonical)| name.canonical == canonical && name.written != written)
         };
         let are_missed = certificates.iter().any(|one| is_missed(&one.issuer));
-        let rewritten = || certificates.iter().map(|one| (one.rewritten(), one.signed));
+        let rewritten = || certificates.iter().map(|one| (one.rewritten(), one.original));
         (are_missed || are_adapted).then(|| rewritten().collect())
     }
 }
@@ -133,8 +183,7 @@ pub(super) fn with_readable_key(der: &[u8]) -> Option<CertificateDer<'static>> {
 
 /// A certificate, split around its names (RFC 5280 §4.1).
 struct CertificateParts<'a> {
-    /// The bytes that the issuer signed.
-    signed: &'a [u8],
+    original: Original<'a>,
     /// The algorithm and the signature.
     signature: &'a [u8],
     /// Empty for X.509 v1.
@@ -169,7 +218,7 @@ impl<'a> CertificateParts<'a> {
         let (validity, rest) = der::first(rest)?;
         let (subject, end) = der::first(rest)?;
         Some(Self {
-            signed,
+            original: Original { whole: der, signed },
             signature,
             version,
             begin: inside.get(..inside.len() - names.len())?,
@@ -209,9 +258,7 @@ impl<'a> CertificateParts<'a> {
 #[derive(Debug)]
 struct OriginalBytesVerifier<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
-    certificates: &'a [CertificateDer<'static>],
-    /// The original bytes of each certificate.
-    signed: &'a [&'a [u8]],
+    originals: Originals<'a>,
 }
 
 impl SignatureVerificationAlgorithm for OriginalBytesVerifier<'_> {
@@ -221,11 +268,7 @@ impl SignatureVerificationAlgorithm for OriginalBytesVerifier<'_> {
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        // Found by address, not by content: certificates that differ only in the encoding of a name need separate signatures.
-        let address = message.as_ptr();
-        let mut certificates = self.certificates.iter().zip(self.signed);
-        let renamed = certificates.find(|(der, _)| der.as_ptr_range().contains(&address));
-        let signed = renamed.map_or(message, |(_, signed)| *signed);
+        let signed = self.originals.of(message).map_or(message, |original| original.signed);
         self.algorithm.verify_signature(public_key, signed, signature)
     }
 

@@ -2,18 +2,16 @@
 //!
 //! A verifier must refuse a critical extension that it does not process (RFC 5280 §4.2). Two are common in devices, and OpenSSL accepts
 //! them. Once such an extension has passed its check here, webpki gets the certificate without the mark. All others stay refused.
+//!
+//! Name constraints are left out altogether, because `clients::path` applies them in webpki's place.
 
 use super::der::{self, SEQUENCE};
+use super::profile::{
+    CERTIFICATE_POLICIES, CRITICAL, EXTENSIONS, NAME_CONSTRAINTS, NETSCAPE_SSL_CLIENT,
+    NETSCAPE_TYPE,
+};
 
-const EXTENSIONS: u8 = 0xa3;
 const BIT_STRING: u8 = 0x03;
-const CRITICAL: &[u8] = &[0x01, 1, 0xff];
-
-/// 2.5.29.32
-const CERTIFICATE_POLICIES: &[u8] = &[0x06, 3, 0x55, 0x1d, 0x20];
-/// 2.16.840.1.113730.1.1
-const NETSCAPE_TYPE: &[u8] = &[0x06, 9, 0x60, 0x86, 0x48, 0x01, 0x86, 0xf8, 0x42, 0x01, 0x01];
-const NETSCAPE_SSL_CLIENT: u8 = 0x80;
 const NETSCAPE_SSL_CA: u8 = 0x04;
 
 /// The place of a certificate in a client's chain.
@@ -23,7 +21,8 @@ pub(super) enum ChainPlace {
     Issuer,
 }
 
-/// The last fields of a certificate, without the mark on the critical extensions that pass. `None`: there is none.
+/// The last fields of a certificate, without name constraints and without the mark on the critical extensions that pass. `None`: they
+/// stay as they are.
 pub(super) fn unmark_passed(fields: &[u8], place: ChainPlace) -> Option<Vec<u8>> {
     let fields = der::values(fields)?;
     let (extensions, before) = fields.split_last()?;
@@ -34,6 +33,7 @@ pub(super) fn unmark_passed(fields: &[u8], place: ChainPlace) -> Option<Vec<u8>>
     let mut unmarked = Vec::with_capacity(written.len());
     for extension in der::values(written)? {
         match der::values(der::contents(extension))?[..] {
+            [NAME_CONSTRAINTS, ..] => {}
             [id, CRITICAL, value] if passes(id, der::contents(value), place) => {
                 der::write(SEQUENCE, &[id, value].concat(), &mut unmarked);
             }

@@ -11,6 +11,12 @@ pub(super) fn contents(der: &[u8]) -> &[u8] {
     Any::from_der(der).map_or(&[], |(_, whole)| whole.data)
 }
 
+/// The contents of a value. `None`: it has another tag, or is incomplete.
+pub(super) fn tagged(tag: u8, der: &[u8]) -> Option<&[u8]> {
+    let (_, whole) = Any::from_der(der).ok()?;
+    (der.first() == Some(&tag)).then_some(whole.data)
+}
+
 /// The first value with its header, and the rest.
 pub(super) fn first(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let (behind, _) = Any::from_der(der).ok()?;

@@ -1,6 +1,7 @@
 //! Explains why a client is refused, where the TLS library only has the name of a variant or a misleading reason.
 
-use rustls::{Error, PeerIncompatible};
+use super::clients::path::PathRefusal;
+use rustls::{CertificateError, Error, PeerIncompatible};
 use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::state::TlsError;
 
@@ -12,7 +13,7 @@ const EXPLANATIONS: [(&str, &str); 6] = [
     ),
     (
         "UnsupportedCertVersion",
-        "an intermediate of the client is X.509 v1, so nothing says that it is a CA; sign it with extensions, or add it to client_ca",
+        "an intermediate of the client is X.509 v1, so nothing says that it is a CA; sign it with extensions",
     ),
     (
         "UnsupportedCriticalExtension",
@@ -25,8 +26,8 @@ const EXPLANATIONS: [(&str, &str); 6] = [
          long as the hash; sign it again, or let the brokers verify it with tls = \"passthrough\"",
     ),
     (
-        "AuthorityExpired",
-        "the CA that signed the client's certificate has expired; add the new CA to client_ca",
+        "EndEntityUsedAsCa",
+        "an intermediate of the client may not sign, because it has no basicConstraints with CA:TRUE",
     ),
     (
         "InvalidCrlSignatureForPublicKey",
@@ -47,6 +48,11 @@ pub fn describe(error: &TlsError, hello: Option<&ClientHello>) -> Option<String>
     match error {
         _ if hello.is_some_and(|hello| hello.is_ssl2_format) => {
             Some(format!("the client's hello has the format of SSL 2.0; {LEGACY_ADVICE}"))
+        }
+        Error::InvalidCertificate(CertificateError::Other(other))
+            if other.0.is::<PathRefusal>() =>
+        {
+            Some(other.to_string())
         }
         Error::InvalidCertificate(error) => {
             let variant = format!("{error:?}");

@@ -2,7 +2,7 @@
 //!
 //! Reading order: `store` holds the `identity` of a listener, which consists of `certificates`, `clients`, `tickets` and `policy`. `files`
 //! finds, reads and checks the files for it. `session_value` decides which sessions may resume. `upstream` is TLS towards brokers. Both
-//! sides verify certificates against `anchors`, however a `distinguished_name` is encoded.
+//! sides verify certificates against `anchors`, however a `distinguished_name` is encoded. `profile` reads what a certificate may be used for.
 
 mod anchors;
 mod certificates;
@@ -23,6 +23,7 @@ mod handshake_pair;
 mod identity;
 mod p521;
 mod policy;
+mod profile;
 #[cfg(test)]
 mod resumption_tests;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The CAs that sign client certificates, and which of them are still trusted.
 
+use super::path::{Fault, ListedCertificate, check_authority};
 use super::revocation::Revocation;
 use super::signed::SignedData;
 use crate::tls::files::facts::CertificateFacts;
@@ -7,6 +8,7 @@ use crate::tls::files::pair::A_CERTIFICATE;
 use crate::tls::files::pem_file::{ExpectedContent, PemFile};
 use crate::tls::files::report::{FileReport, TlsReport};
 use crate::tls::files::{TlsFiles, validity};
+use crate::tls::profile::{NotACa, Profile};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use std::path::Path;
 use std::sync::Arc;
@@ -40,7 +42,7 @@ impl CaFile<'_> {
         FileReport { key: self.key.clone(), path: self.path, report }
     }
 
-    /// The CAs that are neither revoked nor signed by a revoked one. Each CA of a bundle is trusted by itself.
+    /// The CAs that are neither revoked nor signed by a revoked one.
     pub(crate) fn trusted<'f>(
         &self,
         authorities: &'f [CertificateFacts],
@@ -55,7 +57,9 @@ impl CaFile<'_> {
         let mut file = self.report(report);
         loop {
             let is_out = |facts: &&CertificateFacts| {
-                let mut issuers = issuers(facts, authorities, algorithms).peekable();
+                let issuers = authorities.iter();
+                let mut issuers =
+                    issuers.filter(|issuer| has_signed(issuer, facts, algorithms)).peekable();
                 let has_issuers = issuers.peek().is_some();
                 let is_revoked =
                     |issuer: &CertificateFacts| revocation.has(&issuer.public_key, &facts.serial);
@@ -76,19 +80,28 @@ impl CaFile<'_> {
     }
 }
 
-/// The other CAs that have signed this one.
-fn issuers<'f>(
-    facts: &'f CertificateFacts,
-    authorities: &'f [CertificateFacts],
-    algorithms: &'f WebPkiSupportedAlgorithms,
-) -> impl Iterator<Item = &'f CertificateFacts> {
-    let named = authorities.iter().filter(move |issuer| {
-        issuer.subject == facts.issuer && issuer.public_key != facts.public_key
+/// Finds out which of the certificates have signed each other.
+pub(super) fn with_issuers(
+    all: &[&CertificateFacts],
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Vec<ListedCertificate> {
+    let listed = all.iter().map(|facts| {
+        let issuers = (0..all.len()).filter(|at| has_signed(all[*at], facts, algorithms));
+        ListedCertificate { facts: (*facts).clone(), issuers: issuers.collect() }
     });
-    named.filter(move |issuer| {
-        let signed = SignedData::read(&facts.der);
-        signed.is_some_and(|signed| signed.is_by(&issuer.public_key, algorithms))
-    })
+    listed.collect()
+}
+
+/// Whether `issuer` has signed this certificate of another key.
+fn has_signed(
+    issuer: &CertificateFacts,
+    facts: &CertificateFacts,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> bool {
+    issuer.subject == facts.issuer
+        && issuer.public_key != facts.public_key
+        && SignedData::read(&facts.der)
+            .is_some_and(|signed| signed.is_by(&issuer.public_key, algorithms))
 }
 
 fn authorities(pem: &PemFile, file: &mut FileReport<'_>) -> Option<Vec<CertificateFacts>> {
@@ -118,7 +131,38 @@ fn authorities(pem: &PemFile, file: &mut FileReport<'_>) -> Option<Vec<Certifica
         }
     }
     validity::check(&authorities, "; its clients are refused", file);
-    let noun = if authorities.len() == 1 { "client CA" } else { "client CAs" };
-    file.note(format_args!("{} {noun}: {}", authorities.len(), validity::listed(&authorities)));
+    let cas: Vec<_> =
+        authorities.iter().filter(|facts| facts.may_sign().is_ok()).cloned().collect();
+    if !cas.is_empty() {
+        let noun = if cas.len() == 1 { "client CA" } else { "client CAs" };
+        file.note(format_args!("{} {noun}: {}", cas.len(), validity::listed(&cas)));
+    }
+    for facts in &authorities {
+        report_limit(facts, &authorities, file);
+    }
     all_good.then_some(authorities)
+}
+
+/// Names a certificate that signs for no client. That is intended if it is a device's own.
+fn report_limit(facts: &CertificateFacts, all: &[CertificateFacts], file: &mut FileReport<'_>) {
+    let profile = Profile::read(&facts.der).ok_or(Fault::Malformed);
+    let Err(fault) = profile.and_then(|profile| check_authority(&profile)) else {
+        return;
+    };
+    let name = &facts.name;
+    let line = Some(facts.line);
+    let Fault::NotACa(why) = fault else {
+        return file.warning(line, format_args!("{name} {fault}"));
+    };
+    let limit = format!("{name} vouches only for itself, because {why}");
+    if matches!(why, NotACa::OnlyByKeyUsage | NotACa::KeyUsage) {
+        let remedy =
+            "if it is meant as a CA, sign its name and key again, with CA:TRUE and keyCertSign";
+        file.warning(line, format_args!("{limit}; {remedy}"));
+    } else if !all.iter().any(|issuer| issuer.subject == facts.issuer) {
+        let remedy = "its own client is refused, too, until the CA that signed it is in this file";
+        file.warning(line, format_args!("{limit}; {remedy}"));
+    } else {
+        file.note_at(facts.line, limit);
+    }
 }

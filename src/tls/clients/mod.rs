@@ -163,6 +163,10 @@ fn revocation(
 pub(super) mod authorities;
 pub(super) mod crl;
 pub(super) mod list_signer;
+mod name_constraints;
+pub(super) mod path;
+#[cfg(test)]
+mod path_tests;
 pub(super) mod revocation;
 pub(super) mod signed;
 #[cfg(test)]

@@ -172,6 +172,6 @@ impl Revocation {
     }
 }
 
-fn seconds(now: UnixTime) -> i64 {
+pub(super) fn seconds(now: UnixTime) -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }

@@ -41,11 +41,11 @@ fn der_of(list: &str) -> Vec<u8> {
 }
 
 /// A listener that requests client certificates.
-struct Fixture {
+pub(super) struct Fixture {
     folder: MemoryFolder,
     settings: ServerSettings,
-    clients: Option<ClientVerification>,
-    report: TlsReport,
+    pub(super) clients: Option<ClientVerification>,
+    pub(super) report: TlsReport,
 }
 
 impl Fixture {
@@ -64,6 +64,14 @@ impl Fixture {
         fixture
     }
 
+    /// With this text as `client_ca`.
+    pub(super) fn with_file(text: &str) -> Self {
+        let mut fixture = Self::new(&[], &[]);
+        fixture.folder.write("ca.crt", text);
+        fixture.read();
+        fixture
+    }
+
     /// As after a change of files.
     fn read(&mut self) {
         let now = UNIX_EPOCH + Duration::from_secs(IN_2027);
@@ -78,7 +86,7 @@ impl Fixture {
             ClientVerification::read("x", &self.settings, &files, &policy, former, report);
     }
 
-    fn verify(&self, chain: &[CertificateDer<'static>]) -> Result<(), String> {
+    pub(super) fn verify(&self, chain: &[CertificateDer<'static>]) -> Result<(), String> {
         let (own, intermediates) = chain.split_first().unwrap();
         let trust = self.clients.as_ref().unwrap().trust(None).unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(IN_2027));
@@ -95,7 +103,7 @@ impl Fixture {
         mistakes.map(|found| format!("{}: {found}", found.key)).collect()
     }
 
-    fn warnings(&self) -> String {
+    pub(super) fn warnings(&self) -> String {
         let warnings = self.report.warnings.iter().map(ToString::to_string);
         warnings.collect::<Vec<_>>().join("\n")
     }

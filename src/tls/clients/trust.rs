@@ -1,6 +1,7 @@
 //! Which client certificates a listener accepts.
 
-use super::authorities::CaFile;
+use super::authorities::{CaFile, with_issuers};
+use super::path::{self, ListedCertificate};
 use super::revocation::{Revocation, RevocationRules};
 use super::verifier::ClientVerifier;
 use crate::tls::files::facts::CertificateFacts;
@@ -64,6 +65,7 @@ impl ClientTrust {
             algorithms: provider.signature_verification_algorithms,
         };
         let trusted = ca.trusted(&authorities, revocation, &rules.algorithms, report);
+        let listed = with_issuers(&trusted, &rules.algorithms);
         let refuses = settings.crl_expired == CrlExpired::Refuse;
         Self {
             fingerprint: Fingerprint::of(
@@ -75,14 +77,9 @@ impl ClientTrust {
             ),
             expiry: SessionExpiry {
                 good_until: revocation.good_until().filter(|_| refuses),
-                authorities: ends(&trusted).into(),
+                authorities: ends(&listed).into(),
             },
-            verifier: Arc::new(ClientVerifier::new(
-                trusted.into_iter(),
-                revocation.clone(),
-                rules,
-                settings,
-            )),
+            verifier: Arc::new(ClientVerifier::new(listed, revocation.clone(), rules, settings)),
             authorities,
         }
     }
@@ -95,10 +92,9 @@ impl ClientTrust {
 }
 
 /// The latest expiry under each name, because a renewed CA is there twice.
-fn ends(authorities: &[&CertificateFacts]) -> BTreeMap<Vec<u8>, i64> {
+fn ends(listed: &[ListedCertificate]) -> BTreeMap<Vec<u8>, i64> {
     let mut ends = BTreeMap::new();
-    for facts in authorities {
-        let end = facts.validity.map_or(i64::MAX, |(_, end)| end);
+    for (ListedCertificate { facts, .. }, end) in listed.iter().zip(path::ends(listed)) {
         let last = ends.entry(facts.subject.clone()).or_insert(end);
         *last = end.max(*last);
     }
@@ -122,6 +118,9 @@ impl Fingerprint {
         authorities: &[&CertificateFacts],
         revocation: &Revocation,
     ) -> Self {
+        // Earlier releases let every certificate of the file sign. A forger could renew their tickets for ever, so those are not valid here.
+        let has_devices = authorities.iter().any(|facts| facts.may_sign().is_err());
+        let devices = has_devices.then_some(&b"devices do not sign"[..]);
         let authorities: BTreeSet<&[u8]> =
             authorities.iter().map(|facts| facts.der.as_ref()).collect();
         let auth: &[u8] = match auth {
@@ -136,7 +135,7 @@ impl Fingerprint {
         let mut hash = suite.common.hash_provider.start();
         // Without a limit there is no part for it, so that the tickets of earlier releases stay valid.
         let limit = intermediates_max.as_ref().map(std::slice::from_ref);
-        let parts = [listener.as_bytes(), auth].into_iter().chain(limit);
+        let parts = [listener.as_bytes(), auth].into_iter().chain(limit).chain(devices);
         for part in parts.chain(authorities).chain(revocation.parts()) {
             // With its length, so that different parts cannot yield the same bytes.
             hash.update(&(part.len() as u64).to_be_bytes());

@@ -1,15 +1,14 @@
 //! Verifies client certificates.
 //!
-//! webpki finds paths from the certificate to a CA and verifies them. Each path is then checked here for an expired CA and for revoked
-//! certificates. If one path fails, another may succeed, as after the renewal of a CA.
+//! webpki finds paths from the certificate to a CA and verifies them. Each path is then checked by the rules of `path`, and for
+//! revoked certificates. If one path fails, another may succeed, as after the renewal of a CA.
 //!
 //! rustls' own verifier does not expose the path, and without it two CAs of one name, and their lists, cannot be told apart.
 
 use super::crl::Issuer;
-use super::revocation::{Revocation, RevocationRules};
+use super::path::{self, ListedCertificate, PathRefusal};
+use super::revocation::{Revocation, RevocationRules, seconds};
 use crate::tls::anchors::{Anchors, PeerChain, with_readable_key};
-use crate::tls::files::facts::CertificateFacts;
-use crate::tls::files::validity::unix_time;
 use crate::tls::settings::{ClientAuth, ClientSettings};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
@@ -19,9 +18,10 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, ExtendedKeyPurpose, OtherError,
     SignatureScheme,
 };
-use std::cell::Cell;
+use std::cell::OnceCell;
+use std::iter::once;
 use std::sync::Arc;
-use webpki::{EndEntityCert, Error, KeyUsage, VerifiedPath, spki_for_anchor};
+use webpki::{Cert, EndEntityCert, Error, KeyUsage, VerifiedPath, spki_for_anchor};
 
 /// Most intermediates of a client that are used, as many as webpki allows on one path.
 const INTERMEDIATES_MAX: usize = 6;
@@ -33,8 +33,8 @@ const SAME_NAME_MAX: usize = 2;
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     anchors: Anchors,
-    /// When each CA expires.
-    ends: Vec<Option<UnixTime>>,
+    /// In the order of the anchors.
+    listed: Vec<ListedCertificate>,
     names: Vec<DistinguishedName>,
     revocation: Revocation,
     rules: RevocationRules,
@@ -43,28 +43,22 @@ pub(crate) struct ClientVerifier {
     intermediates_max: usize,
 }
 
-/// An error that webpki does not have. `tls::describe` finds it by its name.
-#[derive(Debug, thiserror::Error)]
-#[error("the CA that has signed the certificate has expired")]
-struct AuthorityExpired;
-
 impl ClientVerifier {
-    pub(crate) fn new<'a>(
-        authorities: impl Iterator<Item = &'a CertificateFacts>,
+    pub(super) fn new(
+        listed: Vec<ListedCertificate>,
         revocation: Revocation,
         rules: RevocationRules,
         settings: &ClientSettings,
     ) -> Self {
-        let end = |facts: &CertificateFacts| Some(unix_time(facts.validity?.1));
-        let usable = authorities.filter_map(|facts| Some((facts.anchor().ok()?, end(facts))));
-        let (anchors, ends) = usable.unzip();
-        let anchors = Anchors::for_clients(anchors);
+        let anchors = listed.iter().map(|one| one.facts.anchor());
+        let anchors = anchors.collect::<Result<_, _>>();
+        let anchors = Anchors::for_clients(anchors.expect("a file with another one is refused"));
         let names = anchors.as_written().iter();
         let names = names.map(|anchor| DistinguishedName::in_sequence(&anchor.subject));
         Self {
             names: names.collect(),
             anchors,
-            ends,
+            listed,
             revocation,
             rules,
             is_optional: settings.auth == ClientAuth::Optional,
@@ -72,21 +66,26 @@ impl ClientVerifier {
         }
     }
 
-    /// Checks a path that webpki has verified.
+    /// Checks a path that webpki has verified. webpki's errors cannot hold a [`PathRefusal`], so the first one is put into `refusal`.
     fn check_path(
         &self,
+        chain: PeerChain<'_>,
         path: &VerifiedPath<'_>,
         now: UnixTime,
-        is_ca_expired: &Cell<bool>,
+        refusal: &OnceCell<PathRefusal>,
     ) -> Result<(), Error> {
         if path.intermediate_certificates().count() > self.intermediates_max {
             return Err(Error::MaximumPathDepthExceeded);
         }
-        let at = self.anchors.position(path.anchor());
-        let end = at.and_then(|at| *self.ends.get(at)?);
-        if let Some(not_after) = end.filter(|end| *end < now) {
-            is_ca_expired.set(true);
-            return Err(Error::CertExpired { time: now, not_after });
+        let certificates = once(&**path.end_entity()).chain(path.intermediate_certificates());
+        let certificates: Vec<_> = certificates.map(Cert::der).collect();
+        let sent: Option<Vec<_>> = certificates.iter().map(|der| chain.as_sent(der)).collect();
+        let (Some(sent), Some(anchor)) = (sent, self.anchors.position(path.anchor())) else {
+            return Err(Error::UnknownIssuer);
+        };
+        if let Err(refused) = path::check(&sent, &self.listed, anchor, seconds(now)) {
+            refusal.get_or_init(|| refused);
+            return Err(Error::UnknownIssuer);
         }
         let mut certificate = &**path.end_entity();
         for issuer in path.intermediate_certificates() {
@@ -115,16 +114,14 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let is_ca_expired = Cell::new(false);
-        let check_path = |path: &VerifiedPath<'_>| self.check_path(path, now, &is_ca_expired);
-        let chain = PeerChain {
-            end_entity,
-            intermediates: intermediates.get(..INTERMEDIATES_MAX).unwrap_or(intermediates),
-        };
+        let refusal = OnceCell::new();
+        let intermediates = intermediates.get(..INTERMEDIATES_MAX).unwrap_or(intermediates);
+        let chain = PeerChain::new(end_entity, intermediates);
         let algorithms = &self.rules.algorithms;
         let verified = self.anchors.verify(chain, algorithms, |chain, anchors, algorithms| {
             let certificate = EndEntityCert::try_from(chain.end_entity)?;
             let intermediates = few_of_each_name(chain.intermediates);
+            let check_path = |path: &VerifiedPath<'_>| self.check_path(chain, path, now, &refusal);
             let verified = certificate.verify_for_usage(
                 algorithms,
                 &anchors.roots,
@@ -136,12 +133,15 @@ impl ClientCertVerifier for ClientVerifier {
             );
             verified.map(drop)
         });
-        match verified {
-            Ok(()) => Ok(ClientCertVerified::assertion()),
-            Err(Error::CertExpired { .. }) if is_ca_expired.get() => {
-                Err(CertificateError::Other(OtherError(Arc::new(AuthorityExpired))).into())
+        match (verified, refusal.into_inner()) {
+            (Ok(()), _) => Ok(ClientCertVerified::assertion()),
+            (Err(error @ Error::CertRevoked), _) | (Err(error), None) => {
+                Err(to_rustls_error(error))
             }
-            Err(error) => Err(to_rustls_error(error)),
+            // That path had valid signatures, so it is the one that the client meant.
+            (Err(_), Some(refusal)) => {
+                Err(CertificateError::Other(OtherError(Arc::new(refusal))).into())
+            }
         }
     }
 

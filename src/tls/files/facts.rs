@@ -3,6 +3,7 @@
 use super::key_kind::KeyKind;
 use crate::tls::der;
 use crate::tls::distinguished_name::canonical;
+use crate::tls::profile::{NotACa, Profile};
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use rustls::server::ParsedCertificate;
 use tidegate_wire::tls::common_name::common_name;
@@ -59,6 +60,11 @@ impl CertificateFacts {
     /// The certificate as a trust anchor. An error: it cannot be a CA.
     pub(crate) fn anchor(&self) -> Result<TrustAnchor<'static>, webpki::Error> {
         webpki::anchor_from_trusted_cert(&self.der).map(|anchor| anchor.to_owned())
+    }
+
+    /// Whether its key may sign certificates.
+    pub(crate) fn may_sign(&self) -> Result<(), NotACa> {
+        Profile::read(&self.der).ok_or(NotACa::Unmarked)?.may_sign()
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Most mistakes, and most warnings, that are reported for one file.
+/// Most findings of one kind that are reported for one file.
 const FINDINGS_MAX: usize = 20;
 
 /// A mistake, warning or note, and its location.
@@ -86,6 +86,12 @@ impl FileReport<'_> {
     pub(crate) fn note(&mut self, message: impl fmt::Display) {
         let finding = self.finding(None, message);
         self.report.notes.push(finding);
+    }
+
+    /// A note on one section of the file.
+    pub(crate) fn note_at(&mut self, line: usize, message: impl fmt::Display) {
+        let finding = self.finding(Some(line), message);
+        push(&mut self.report.notes, finding);
     }
 
     fn finding(&self, line: Option<usize>, message: impl fmt::Display) -> TlsFinding {

@@ -121,7 +121,7 @@ impl ServerCertVerifier for BrokerVerifier {
         if let Some(facts) = self.known(end_entity) {
             return Self::verify_known(end_entity, facts, server_name, now);
         }
-        let chain = PeerChain { end_entity, intermediates };
+        let chain = PeerChain::new(end_entity, intermediates);
         let signed = self.anchors.verify(chain, &self.algorithms, |chain, anchors, algorithms| {
             verify_server_cert_signed_by_trust_anchor(
                 &ParsedCertificate::try_from(chain.end_entity)?,

@@ -141,3 +141,14 @@ fn a_broker_is_accepted_however_its_certificate_spells_its_issuer() {
     let error = verify(&verifier, &as_v1, "broker.test", IN_2027).unwrap_err();
     assert!(error.contains("X.509 v1"), "{error}");
 }
+
+#[test]
+fn a_brokers_own_certificate_in_ca_signs_for_no_other_name() {
+    let key = KeyPair::generate().unwrap();
+    let own = params(&["broker-1"]);
+    let listed = own.self_signed(&key).unwrap();
+    let forged = params(&["broker-2"]).signed_by(&key, &rcgen::Issuer::new(own, &key)).unwrap();
+    let verifier = towards(Some(&listed.pem()));
+    assert_eq!(verify(&verifier, listed.der(), "broker-1", IN_2027), Ok(()));
+    assert!(verify(&verifier, forged.der(), "broker-2", IN_2027).is_err());
+}

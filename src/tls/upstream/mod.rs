@@ -8,6 +8,7 @@ use super::files::pair::{A_CERTIFICATE, CertificatePair};
 use super::files::pem_file::{ExpectedContent, PemFile};
 use super::files::report::{FileReport, TlsFinding, TlsReport};
 use super::files::{FileDigests, TlsFiles};
+use super::profile::NotACa;
 use super::settings::PairSettings;
 use arc_swap::ArcSwap;
 use brokers::BrokerVerifier;
@@ -240,14 +241,19 @@ fn anchors_in(
     let mut anchors = Vec::new();
     for facts in &known {
         match facts.anchor() {
-            Ok(anchor) => anchors.push(anchor),
+            // OpenSSL accepts the second as a root, and refusing it would cut off all brokers.
+            Ok(anchor) if matches!(facts.may_sign(), Ok(()) | Err(NotACa::OnlyByKeyUsage)) => {
+                anchors.push(anchor);
+            }
+            // A broker's own certificate vouches only for itself.
+            Ok(_) => {}
             Err(error) => {
                 let message = format_args!("{} cannot be a CA: {error}", facts.name);
                 return file.mistake(Some(facts.line), message);
             }
         }
     }
-    if anchors.is_empty() {
+    if known.is_empty() {
         let found = pem.listed(|_| true);
         return file.mistake(None, format_args!("no certificate in it, but {found}"));
     }
