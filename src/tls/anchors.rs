@@ -93,7 +93,7 @@ impl Anchors {
         }
     }
 
-    /// The caller has to apply the name constraints, both of these CAs and of a client's intermediates.
+    /// The caller has to apply the name constraints and path lengths, both of these CAs and of a client's intermediates.
     pub(super) fn for_clients(mut anchors: Vec<TrustAnchor<'static>>) -> Self {
         for anchor in &mut anchors {
             anchor.name_constraints = None;

@@ -3,16 +3,19 @@
 //! A verifier must refuse a critical extension that it does not process (RFC 5280 §4.2). Two are common in devices, and OpenSSL accepts
 //! them. Once such an extension has passed its check here, webpki gets the certificate without the mark. All others stay refused.
 //!
-//! Name constraints are left out altogether, because `clients::path` applies them in webpki's place.
+//! Name constraints and the length of a path are left out altogether, because `clients::path` applies them in webpki's place. webpki would
+//! count a CA's certificate for its own next key towards that length.
 
 use super::der::{self, SEQUENCE};
 use super::profile::{
-    CERTIFICATE_POLICIES, CRITICAL, EXTENSIONS, NAME_CONSTRAINTS, NETSCAPE_SSL_CLIENT,
-    NETSCAPE_TYPE,
+    BASIC_CONSTRAINTS, CERTIFICATE_POLICIES, CRITICAL, EXTENSIONS, NAME_CONSTRAINTS,
+    NETSCAPE_SSL_CLIENT, NETSCAPE_TYPE,
 };
 
 const BIT_STRING: u8 = 0x03;
 const NETSCAPE_SSL_CA: u8 = 0x04;
+/// The value of basic constraints with `cA` and nothing else.
+const UNLIMITED_CA: &[u8] = &[0x04, 5, SEQUENCE, 3, 0x01, 1, 0xff];
 
 /// The place of a certificate in a client's chain.
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +24,7 @@ pub(super) enum ChainPlace {
     Issuer,
 }
 
-/// The last fields of a certificate, without name constraints and without the mark on the critical extensions that pass. `None`: they
+/// The last fields of a certificate, without the limits of a CA and without the mark on the critical extensions that pass. `None`: they
 /// stay as they are.
 pub(super) fn unmark_passed(fields: &[u8], place: ChainPlace) -> Option<Vec<u8>> {
     let fields = der::values(fields)?;
@@ -34,6 +37,9 @@ pub(super) fn unmark_passed(fields: &[u8], place: ChainPlace) -> Option<Vec<u8>>
     for extension in der::values(written)? {
         match der::values(der::contents(extension))?[..] {
             [NAME_CONSTRAINTS, ..] => {}
+            [BASIC_CONSTRAINTS, .., value] if limits_path_length(der::contents(value)) => {
+                der::write(SEQUENCE, &[BASIC_CONSTRAINTS, UNLIMITED_CA].concat(), &mut unmarked);
+            }
             [id, CRITICAL, value] if passes(id, der::contents(value), place) => {
                 der::write(SEQUENCE, &[id, value].concat(), &mut unmarked);
             }
@@ -48,6 +54,11 @@ pub(super) fn unmark_passed(fields: &[u8], place: ChainPlace) -> Option<Vec<u8>>
     let mut fields = before.concat();
     der::write(EXTENSIONS, &list, &mut fields);
     Some(fields)
+}
+
+/// Whether basic constraints have `cA`, and a number behind it.
+const fn limits_path_length(value: &[u8]) -> bool {
+    matches!(value, [SEQUENCE, _, 0x01, 1, 0xff, 0x02, ..])
 }
 
 fn passes(id: &[u8], value: &[u8], place: ChainPlace) -> bool {

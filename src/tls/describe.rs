@@ -6,14 +6,14 @@ use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::state::TlsError;
 
 /// Errors of certificates, by the name in the error.
-const EXPLANATIONS: [(&str, &str); 6] = [
+const EXPLANATIONS: [(&str, &str); 7] = [
     (
         "CaUsedAsEndEntity",
         "the client's certificate is a CA certificate (basicConstraints CA:TRUE); sign one without that",
     ),
     (
         "UnsupportedCertVersion",
-        "an intermediate of the client is X.509 v1, so nothing says that it is a CA; sign it with extensions",
+        "a certificate of the client is X.509 v2, or an intermediate is v1, so that nothing says that it is a CA; sign it with extensions",
     ),
     (
         "UnsupportedCriticalExtension",
@@ -22,8 +22,12 @@ const EXPLANATIONS: [(&str, &str); 6] = [
     ),
     (
         "UnsupportedSignatureAlgorithm",
-        "a certificate of the client is signed in an unsupported way, such as with SHA-1, or with RSA-PSS and a salt that is not as \
-         long as the hash; sign it again, or let the brokers verify it with tls = \"passthrough\"",
+        "a certificate of the client is signed in an unsupported way, such as with SHA-1 or SHA-224, with a key other than RSA, P-256, \
+         P-384, P-521 or Ed25519, or with RSA-PSS and a salt that is not as long as the hash; sign it again, or let the brokers verify it with tls = \"passthrough\"",
+    ),
+    (
+        "BadEncoding",
+        "a certificate of the client is malformed, or has a date before 1970; sign it again",
     ),
     (
         "EndEntityUsedAsCa",

@@ -15,7 +15,7 @@ pub(super) const CRITICAL: &[u8] = &[BOOLEAN, 1, 0xff];
 // Object identifiers, with their header. Those of RFC 5280 are 2.5.29.N.
 const KEY_USAGE: &[u8] = &[0x06, 3, 0x55, 0x1d, 15];
 const ALT_NAMES: &[u8] = &[0x06, 3, 0x55, 0x1d, 17];
-const BASIC_CONSTRAINTS: &[u8] = &[0x06, 3, 0x55, 0x1d, 19];
+pub(super) const BASIC_CONSTRAINTS: &[u8] = &[0x06, 3, 0x55, 0x1d, 19];
 pub(super) const NAME_CONSTRAINTS: &[u8] = &[0x06, 3, 0x55, 0x1d, 30];
 pub(super) const CERTIFICATE_POLICIES: &[u8] = &[0x06, 3, 0x55, 0x1d, 32];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x06, 3, 0x55, 0x1d, 37];
@@ -112,7 +112,9 @@ impl<'a> Profile<'a> {
             BASIC_CONSTRAINTS => {
                 let parts = der::values(der::tagged(SEQUENCE, value)?)?;
                 let part = |tag| parts.iter().find_map(|part| der::tagged(tag, part));
-                self.path_length = part(INTEGER).map(unsigned);
+                if let Some(length) = part(INTEGER) {
+                    self.path_length = Some(unsigned(length)?);
+                }
                 set_once(&mut self.is_ca, part(BOOLEAN).is_some_and(|is_ca| is_ca != [0]))
             }
             KEY_USAGE => set_once(&mut self.key_usage, first_bits(value)?),
@@ -183,6 +185,8 @@ fn first_bits(value: &[u8]) -> Option<u8> {
     }
 }
 
-fn unsigned(bytes: &[u8]) -> usize {
-    bytes.iter().fold(0, |number: usize, byte| number.saturating_mul(256) | usize::from(*byte))
+/// `None`: the INTEGER is negative.
+fn unsigned(bytes: &[u8]) -> Option<usize> {
+    let append = |number: usize, byte: &u8| number.saturating_mul(256) | usize::from(*byte);
+    (*bytes.first()? < 0x80).then(|| bytes.iter().fold(0, append))
 }

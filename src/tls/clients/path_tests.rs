@@ -141,6 +141,16 @@ fn a_root_limits_the_length_of_its_paths() {
 }
 
 #[test]
+fn an_intermediate_limits_the_length_of_its_paths_but_may_change_its_key() {
+    let root = Holder::ca("root", None, as_is);
+    let last = Holder::new("last", IsCa::Ca(BasicConstraints::Constrained(0)), Some(&root), as_is);
+    for (name, expected) in [("last", ""), ("below", "PathLength")] {
+        let below = Holder::ca(name, Some(&last), as_is);
+        check(&[&root], &[&Holder::device("meter", Some(&below), as_is), &below, &last], expected);
+    }
+}
+
+#[test]
 fn a_clients_key_has_to_be_meant_for_tls_clients() {
     fn netscape_type(own: &mut CertificateParams, types: u8) {
         let id = [2, 16, 840, 1, 113_730, 1, 1];
