@@ -50,7 +50,7 @@ fn begin_as(
 }
 
 #[test]
-fn a_client_gets_its_first_group_in_one_round_trip() {
+fn a_client_gets_its_first_group_in_one_round_trip_and_with_tls_1_2_the_cheapest() {
     let store = store(&settings(), &Ca::new("any"));
     for version in [&TLS12, &TLS13] {
         for groups in [
@@ -61,7 +61,8 @@ fn a_client_gets_its_first_group_in_one_round_trip() {
             let mut peers = HandshakePair::new(&client(version, &groups), &store, |_| None);
             peers.handshake();
             let chosen = peers.client.negotiated_key_exchange_group().unwrap().name();
-            assert_eq!(chosen, groups[0].name(), "{version:?}");
+            let expected = if version == &TLS12 { X25519 } else { groups[0] };
+            assert_eq!(chosen, expected.name(), "{version:?}");
             assert_eq!(peers.client.handshake_kind(), Some(HandshakeKind::Full));
         }
     }
@@ -106,6 +107,9 @@ fn a_key_share_counts_more_than_the_order_except_for_the_hybrid_group() {
     assert_eq!(choose(&[X25519MLKEM768, X25519], X25519, true), Some(X25519MLKEM768));
     assert_eq!(choose(&[X25519MLKEM768, X25519], X25519MLKEM768, false), Some(X25519));
     assert_eq!(choose(&[X25519MLKEM768], X25519MLKEM768, false), None);
+    // As Mbed TLS 2 does.
+    assert_eq!(choose(&[secp521r1, secp256r1], secp521r1, false), Some(secp256r1));
+    assert_eq!(choose(&[secp521r1], secp521r1, false), Some(secp521r1));
 }
 
 #[test]

@@ -77,7 +77,8 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
             "groups",
             list(group)
                 .or_empty("[\"X25519\", \"P-256\", \"P-384\", \"P-521\", \"X25519MLKEM768\"]"),
-            "Groups for the key exchange. Of the common ones, the client's first with a key share is used, or else its first. \
+            "Groups for the key exchange. With TLS 1.3, the client's first one with a key share is used, or else its first. \
+             With TLS 1.2, it is the first of X25519, P-256, P-384 and P-521 that both sides have. The order of this list does not matter. \
              X25519MLKEM768 protects recorded connections from future quantum computers; a client that prefers it always gets it. \
              Default: all.",
         ),

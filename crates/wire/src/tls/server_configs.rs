@@ -92,19 +92,26 @@ impl ServerConfigs {
     }
 }
 
-/// The client's first group for which it has sent a key share, or else its first. Only protection from quantum computers is worth a
-/// second round trip, if the client prefers it. `None`: none of its groups `is_allowed`.
+/// With TLS 1.3, the client's first group for which it has sent a key share, or else its first. Only protection from quantum computers is
+/// worth a second round trip, if the client prefers it. `None`: none of its groups `is_allowed`.
+///
+/// With TLS 1.2 no choice costs a round trip, so the cheapest group is used. Mbed TLS 2 lists P-521 first, which takes a device twice as long.
 pub fn choose_group(
     hello: &ClientHello,
     is_tls13: bool,
     is_allowed: impl Fn(NamedGroup) -> bool,
 ) -> Option<NamedGroup> {
     const HYBRID: NamedGroup = NamedGroup::X25519MLKEM768;
-    let mut common = (hello.groups.iter().map(NamedGroup::from))
-        .filter(|group| is_allowed(*group) && (is_tls13 || *group != HYBRID))
-        .peekable();
+    const CHEAPEST_FIRST: [NamedGroup; 4] =
+        [NamedGroup::X25519, NamedGroup::secp256r1, NamedGroup::secp384r1, NamedGroup::secp521r1];
+    if !is_tls13 {
+        let mut allowed = CHEAPEST_FIRST.into_iter().filter(|group| is_allowed(*group));
+        return allowed.find(|group| hello.groups.contains((*group).into()));
+    }
+    let offered = hello.groups.iter().map(NamedGroup::from);
+    let mut common = offered.filter(|group| is_allowed(*group)).peekable();
     let first = *common.peek()?;
-    if !is_tls13 || first == HYBRID {
+    if first == HYBRID {
         return Some(first);
     }
     common.find(|group| hello.key_shares.contains((*group).into())).or(Some(first))
