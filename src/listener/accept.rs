@@ -140,7 +140,7 @@ impl AcceptLoop {
         let context = &contexts[self.dispatcher.worker];
         context.tallies.accepted.add(1);
         self.silent_drop.detach_inherited(&socket);
-        let is_short = self.limits.instance.is_memory_short();
+        let is_short = !self.limits.instance.admits_to_memory();
         let admitted = if is_short && !context.registry.has_long_hello_queue() {
             Err(CloseReason::MemoryLimit)
         } else {

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{
-    AtomicBool, AtomicUsize,
+    AtomicBool, AtomicU64, AtomicUsize,
     Ordering::{Relaxed, SeqCst},
 };
 use tokio::sync::Notify;
@@ -17,6 +17,9 @@ pub struct ConnectionLimit {
     freed: Notify,
     /// Memory is short.
     is_memory_short: AtomicBool,
+    /// Counts down with each client that takes memory.
+    clients_until_reading: AtomicU64,
+    reading_due: Notify,
     /// Reaching the limit has been logged. Reset when half of the connections have ended.
     is_logged: AtomicBool,
 }
@@ -34,6 +37,8 @@ impl ConnectionLimit {
             waiting: AtomicUsize::new(0),
             freed: Notify::new(),
             is_memory_short: AtomicBool::new(false),
+            clients_until_reading: AtomicU64::new(u64::MAX),
+            reading_due: Notify::new(),
             is_logged: AtomicBool::new(false),
         })
     }
@@ -62,6 +67,27 @@ impl ConnectionLimit {
     /// Sets whether memory is short, and returns the previous value.
     pub fn set_memory_short(&self, is_short: bool) -> bool {
         self.is_memory_short.swap(is_short, Relaxed)
+    }
+
+    /// Whether memory allows a new client, or the TLS state of one that has waited.
+    pub fn admits_to_memory(&self) -> bool {
+        if self.is_memory_short() {
+            return false;
+        }
+        if self.clients_until_reading.fetch_sub(1, Relaxed) == 1 {
+            self.reading_due.notify_one();
+        }
+        true
+    }
+
+    /// Sets after how many further clients [`Self::memory_reading_due`] returns.
+    pub fn set_clients_until_reading(&self, clients: u64) {
+        self.clients_until_reading.store(clients, Relaxed);
+    }
+
+    /// Waits until the memory in use has to be read again. Cancel-safe.
+    pub async fn memory_reading_due(&self) {
+        self.reading_due.notified().await;
     }
 
     /// Whether a client waits for a permit.

@@ -200,6 +200,10 @@ impl Admission for AdmittedConnection {
         Some(Box::new(permit))
     }
 
+    fn admits_to_memory(&self) -> bool {
+        self.limits.instance.admits_to_memory()
+    }
+
     fn is_memory_short(&self) -> bool {
         self.limits.instance.is_memory_short()
     }

@@ -25,6 +25,9 @@ pub trait Admission {
     /// Acquires a permit of the instance for a broker connection that outlives its client. `None`: the instance is full.
     fn try_acquire_permit(&self) -> Option<BoxedPermit>;
 
+    /// Whether `limits.memory` allows the TLS state of this client.
+    fn admits_to_memory(&self) -> bool;
+
     /// Whether the instance refuses new clients because it has reached `limits.memory`.
     fn is_memory_short(&self) -> bool;
 

@@ -1,6 +1,7 @@
 //! Refuses new clients above `limits.memory`, so that the kernel does not kill the process and existing connections survive.
 //!
-//! The lowest limit binds, of the process's cgroup, its ancestors and the host. For a cgroup, all of its memory counts. That includes socket
+//! The lowest limit binds, of the process's cgroup, its ancestors and the host. For a cgroup, all of its memory counts except caches that
+//! the kernel drops when it needs room. That includes socket
 //! buffers, which are most of the memory in a storm but not part of the process. On the host, only the process and its sockets count: other
 //! programs that fill the memory are no reason to refuse clients.
 
@@ -14,6 +15,13 @@ use std::time::Duration;
 /// The polling interval, and the one above half of the limit. A storm of handshakes takes some hundred megabytes per second.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL_NEAR_LIMIT: Duration = Duration::from_millis(100);
+
+/// More than a client takes in its TLS handshake, with its sockets. Memory is read again as soon as so many clients have come that they
+/// could have used it up, because a small container fills between two polls.
+const BYTES_PER_CLIENT_MAX: u64 = 64 * 1024;
+
+/// Near the limit, memory is read after so many clients. A reading costs about as much as one handshake.
+const CLIENTS_PER_READING_MIN: u64 = 16;
 
 /// New clients are accepted again below this part of the limit.
 const RESUME_BELOW: f64 = 0.95;
@@ -47,8 +55,20 @@ impl Memory {
         loop {
             let configured = active_config.borrow().config.limits.memory;
             let read = |path: &Path| std::fs::read_to_string(path).ok();
-            tokio::time::sleep(self.check(configured, &connection_limit, read)).await;
+            let interval = self.check(configured, &connection_limit, read);
+            connection_limit.set_clients_until_reading(self.clients_until_reading());
+            tokio::select! {
+                biased;
+                () = connection_limit.memory_reading_due() => {}
+                () = tokio::time::sleep(interval) => {}
+            }
         }
+    }
+
+    /// Above the limit no client gets in, so refusing a flood causes no readings.
+    fn clients_until_reading(&self) -> u64 {
+        let room = self.usage().and_then(|(used, max)| max.checked_sub(used));
+        room.map_or(u64::MAX, |room| (room / BYTES_PER_CLIENT_MAX).max(CLIENTS_PER_READING_MIN))
     }
 
     /// Compares the memory in use with the limit, and returns the time until the next check. The limit is read each time, because
@@ -97,8 +117,9 @@ struct CgroupFiles {
     root: &'static str,
     limits: &'static [&'static str],
     used: &'static str,
-    /// The key in `memory.stat` of the inactive file cache, which the kernel reclaims before it kills a process.
-    reclaimable: &'static str,
+    /// The keys in `memory.stat` of the caches that the kernel reclaims before it kills a process. `file` and `cache` would include tmpfs,
+    /// which it cannot drop.
+    reclaimable: &'static [&'static str],
 }
 
 const V2: CgroupFiles = CgroupFiles {
@@ -106,14 +127,14 @@ const V2: CgroupFiles = CgroupFiles {
     // Above `memory.high` the kernel throttles processes until they hardly run.
     limits: &["memory.max", "memory.high"],
     used: "memory.current",
-    reclaimable: "inactive_file ",
+    reclaimable: &["active_file ", "inactive_file ", "slab_reclaimable "],
 };
 
 const V1: CgroupFiles = CgroupFiles {
     root: "/sys/fs/cgroup/memory",
     limits: &["memory.limit_in_bytes"],
     used: "memory.usage_in_bytes",
-    reclaimable: "total_inactive_file ",
+    reclaimable: &["total_active_file ", "total_inactive_file "],
 };
 
 impl CgroupFiles {
@@ -133,8 +154,8 @@ impl CgroupFiles {
             self.limits.iter().filter_map(|file| read(&folder.join(file))?.trim().parse().ok());
         // A container does not see the folders of its ancestors, but cgroup v1 reports their limit.
         let is_top = *self == V1 && folder == Path::new(self.root);
-        let above = is_top.then(|| statistic(folder, "hierarchical_memory_limit ", &read));
-        own.chain(above.flatten()).min()
+        let above = is_top.then(|| read(&folder.join("memory.stat"))).flatten();
+        own.chain(above.and_then(|all| statistic(&all, "hierarchical_memory_limit "))).min()
     }
 }
 
@@ -182,12 +203,13 @@ impl MemorySource {
             return Some(resident + connections * KERNEL_BYTES_PER_CONNECTION);
         };
         let used: u64 = read(&folder.join(files.used))?.trim().parse().ok()?;
-        Some(used.saturating_sub(statistic(folder, files.reclaimable, read).unwrap_or(0)))
+        let all = read(&folder.join("memory.stat")).unwrap_or_default();
+        let caches = files.reclaimable.iter().filter_map(|key| statistic(&all, key));
+        Some(caches.fold(used, u64::saturating_sub))
     }
 }
 
-fn statistic(folder: &Path, key: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let all = read(&folder.join("memory.stat"))?;
+fn statistic(all: &str, key: &str) -> Option<u64> {
     all.lines().find_map(|line| line.strip_prefix(key))?.trim().parse().ok()
 }
 
@@ -251,6 +273,42 @@ mod tests {
             assert_eq!(source.used(0, reader(files)), Some(used));
             assert_eq!(source.max(MemoryMax::Percent(50)), Some(limit / 100 * 50));
             assert_eq!(source.max(MemoryMax::Any), None);
+        }
+    }
+
+    #[test]
+    fn file_cache_does_not_count_but_shared_memory_does() {
+        let v2 = [
+            ("/proc/self/cgroup", "0::/\n"),
+            ("/sys/fs/cgroup/memory.max", "1000"),
+            ("/sys/fs/cgroup/memory.current", "990"),
+            (
+                "/sys/fs/cgroup/memory.stat",
+                "file 850\nshmem 50\ninactive_file 100\nactive_file 700\nslab_reclaimable 40\n",
+            ),
+        ];
+        let v1 = [
+            ("/proc/self/cgroup", "4:memory:/\n"),
+            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "1000"),
+            ("/sys/fs/cgroup/memory/memory.usage_in_bytes", "950"),
+            (
+                "/sys/fs/cgroup/memory/memory.stat",
+                "active_file 1\ntotal_cache 850\ntotal_inactive_file 100\ntotal_active_file 700\n",
+            ),
+        ];
+        for files in [v2, v1] {
+            assert_eq!(MemorySource::find(reader(&files)).used(0, reader(&files)), Some(150));
+        }
+    }
+
+    #[test]
+    fn memory_is_read_again_before_new_clients_can_have_filled_it() {
+        let mebibytes = |count: u64| AtomicU64::new(count << 20);
+        for (used, max, clients) in
+            [(5, 25, 320), (25, 25, 16), (26, 25, u64::MAX), (5, 0, u64::MAX)]
+        {
+            let memory = Memory { used: mebibytes(used), max: mebibytes(max) };
+            assert_eq!(memory.clients_until_reading(), clients, "{used} of {max}");
         }
     }
 

@@ -258,7 +258,7 @@ pub(super) fn limits(table: &ConfigTable<'_>) -> LimitSettings {
         ValueType::shown(TEXT, memory, format_memory).or(default.memory),
         "Memory use above which new clients are refused, so that the kernel does not kill the process and all its connections. A \
          percentage (\"80%\") of the lowest limit of the cgroup, its ancestors and the host; a size below that limit; or \"off\". In a \
-         cgroup with a limit, all of its memory counts, socket buffers included. Otherwise the process counts, and with a percentage 8 kB for \
+         cgroup with a limit, all of its memory counts, socket buffers included, but no file cache. Otherwise the process counts, and with a percentage 8 kB for \
          the sockets of each connection.",
     );
     LimitSettings { max_connections, handshakes_max, buffers_max, memory }

@@ -48,6 +48,10 @@ pub(crate) async fn read(
         }
         let queued_at = Instant::now();
         Box::pin(tls::wait_for_turn(client, guard, received.hello.as_ref())).await?;
+        // Memory was asked at the accept, but since then the clients before this one may have filled it.
+        if !admitted.admits_to_memory() {
+            return Err(CloseReason::MemoryLimit.into());
+        }
         let waited = queued_at.elapsed();
         let handshake = tls::complete_handshake(client, guard, store, received, by, waited);
         if Box::pin(handshake).await? == tls::Handshake::PassedThrough {
