@@ -48,7 +48,7 @@ pub enum CloseReason {
         )
     )]
     SlowConsumer,
-    /// The broker was down for longer than `on_down_grace`, and another one was up.
+    /// The broker was down and its host silent for longer than `on_down_grace`, and another broker was up.
     #[strum(message = "its broker was down")]
     #[strum(props(remedy = "Check the broker's host."))]
     EndpointDown,

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tier::closing::down::AskedHosts;
 use tidegate_tier::closing::job::{JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
 use tidegate_tier::closing::rate::PeerJobs;
 use tidegate_tier::closing::table::{JobRequest, JobTable, STEP};
@@ -92,13 +93,14 @@ impl Closer {
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut removed_pools, mut level_timer) = (RemovedPools::default(), LevelTimer::new());
         let mut logged_obstacles = BTreeMap::new();
+        let mut asked_hosts = AskedHosts::default();
         let mut select_at = now();
         loop {
             if now() >= select_at {
                 self.select_again();
                 select_at = now() + self.selection_interval();
             }
-            self.watch_endpoints();
+            self.watch_endpoints(&mut asked_hosts);
             self.watch_vanished(&mut logged_obstacles);
             self.watch_unfit();
             self.watch_fallbacks();

@@ -10,10 +10,6 @@ use tidegate_tier::closing::empty::DrainGate;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::endpoint::EndpointId;
 
-pub(super) fn on_endpoint(pool: &Pool, endpoint: EndpointId) -> Selection {
-    Selection::Repeated(Selector::Endpoint { pool: pool.name().to_owned(), endpoint })
-}
-
 /// A removed pool takes no orders, so the drain of any other pool counts for it.
 fn is_drained(pools: &Pools, name: &str, endpoint: EndpointId) -> bool {
     let is_removed = pools.get(name).is_none();
@@ -54,7 +50,7 @@ impl Closer {
         };
         CloseJob {
             key: JobKey::of_pool(JobCause::Empty, pool.name()).with_target(&endpoint),
-            selection: on_endpoint(pool, endpoint),
+            selection: Selection::Repeated(Selector::on_endpoint(pool, endpoint)),
             pace: JobPace::Rate(self.rate(rate)),
             until: Box::new(until),
         }

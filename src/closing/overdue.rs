@@ -1,7 +1,7 @@
 //! Empties brokers that should have no connections, without an operator: the loop that `down`, `vanished` and `unfit` share.
 
 use super::closer::{CloseJob, Closer, until_cancelled};
-use super::empty::on_endpoint;
+use super::selection::{Selection, Selector};
 use crate::pool::Pool;
 use std::collections::BTreeMap;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
@@ -13,6 +13,8 @@ pub(super) struct OverdueRule {
     pub(super) cause: JobCause,
     /// The endpoints of a pool that should have no connections now.
     pub(super) endpoints: fn(&Pool) -> Vec<EndpointId>,
+    /// The connections of such an endpoint that are closed.
+    pub(super) selector: fn(&Pool, EndpointId) -> Selector,
     /// Logs how many connections a job has closed, if any.
     pub(super) log_end: fn(&JobKey, usize),
 }
@@ -61,7 +63,7 @@ impl Closer {
         }
         let jobs = wanted.into_iter().map(|(key, (pool, endpoint))| CloseJob {
             key,
-            selection: on_endpoint(pool, endpoint),
+            selection: Selection::Repeated((rule.selector)(pool, endpoint)),
             pace: JobPace::Rate(rate),
             until: until_cancelled(),
         });

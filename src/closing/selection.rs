@@ -3,6 +3,7 @@
 use super::Closer;
 use crate::close_reason::CloseReason;
 use crate::listener::WorkerSlot;
+use crate::pool::Pool;
 use crate::relay::{ChosenConnection, ConnectionView};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,9 +19,20 @@ const INTERVAL_PER_CONNECTION: Duration = Duration::from_micros(20);
 /// Which connections a job closes for as long as it lasts.
 pub(super) enum Selector {
     /// Those of one broker in one pool, also those that wait for its CONNACK. There may be hundreds of such jobs, so they are looked up.
-    Endpoint { pool: String, endpoint: EndpointId },
+    Endpoint { pool: String, endpoint: EndpointId, needs_silent_host: bool },
     /// Runs under the lock of a connection.
     Matching(Box<dyn Fn(&ConnectionView<'_>) -> bool + Send + Sync>),
+}
+
+impl Selector {
+    pub(super) fn on_endpoint(pool: &Pool, endpoint: EndpointId) -> Self {
+        Self::Endpoint { pool: pool.name().to_owned(), endpoint, needs_silent_host: false }
+    }
+
+    /// Only those on which the broker's host has stopped acknowledging.
+    pub(super) fn with_silent_host(pool: &Pool, endpoint: EndpointId) -> Self {
+        Self::Endpoint { pool: pool.name().to_owned(), endpoint, needs_silent_host: true }
+    }
 }
 
 /// Runs before each step. `None`: the job keeps the connections that it has.
@@ -129,8 +141,12 @@ impl Closer {
         let mut others = Vec::new();
         for (index, (_, selector)) in jobs.iter().enumerate() {
             match selector {
-                Selector::Endpoint { pool, endpoint } => {
-                    by_endpoint.entry(*endpoint).or_default().push((index, pool));
+                Selector::Endpoint { pool, endpoint, needs_silent_host } => {
+                    by_endpoint.entry(*endpoint).or_default().push((
+                        index,
+                        pool,
+                        *needs_silent_host,
+                    ));
                 }
                 Selector::Matching(is_selected) => others.push((index, is_selected)),
             }
@@ -139,8 +155,13 @@ impl Closer {
         self.visit(|worker, connection| {
             let mut add = |index: usize| found[index].add(jobs[index].0, worker, connection);
             if let Some((own_pool, endpoint)) = connection.place() {
-                let there = by_endpoint.get(&endpoint).into_iter().flatten();
-                there.filter(|(_, pool)| *pool == own_pool).for_each(|(index, _)| add(*index));
+                for (index, pool, needs_silent_host) in
+                    by_endpoint.get(&endpoint).into_iter().flatten()
+                {
+                    if *pool == own_pool && (!needs_silent_host || connection.is_host_silent()) {
+                        add(*index);
+                    }
+                }
             }
             for (index, is_selected) in &others {
                 if is_selected(connection) {

@@ -2,6 +2,7 @@
 
 use super::closer::Closer;
 use super::overdue::OverdueRule;
+use super::selection::Selector;
 use super::vanished::occupancies;
 use crate::clock::now;
 use crate::pool::Pool;
@@ -18,10 +19,20 @@ impl Closer {
     pub(super) fn watch_unfit(&self) {
         let pools = self.pools.now();
         let endpoints = |pool: &Pool| cut_off(pool).unwrap_or_default();
-        let rule = OverdueRule { cause: JobCause::CutOff, endpoints, log_end };
+        let rule = OverdueRule {
+            cause: JobCause::CutOff,
+            endpoints,
+            selector: Selector::on_endpoint,
+            log_end,
+        };
         self.watch_overdue(pools.configured(), rule);
         let endpoints = |pool: &Pool| evacuating(pool).unwrap_or_default();
-        let rule = OverdueRule { cause: JobCause::Evacuating, endpoints, log_end };
+        let rule = OverdueRule {
+            cause: JobCause::Evacuating,
+            endpoints,
+            selector: Selector::on_endpoint,
+            log_end,
+        };
         self.watch_overdue(pools.configured(), rule);
     }
 }

@@ -2,6 +2,7 @@
 
 use super::closer::Closer;
 use super::overdue::OverdueRule;
+use super::selection::Selector;
 use crate::clock::now;
 use crate::pool::{EndpointReport, Pool};
 use std::collections::BTreeMap;
@@ -18,7 +19,12 @@ impl Closer {
     pub(super) fn watch_vanished(&self, logged: &mut LoggedObstacles) {
         let pools = self.pools.now();
         let pools = pools.current.iter().map(|running| &*running.pool);
-        let rule = OverdueRule { cause: JobCause::Vanished, endpoints, log_end };
+        let rule = OverdueRule {
+            cause: JobCause::Vanished,
+            endpoints,
+            selector: Selector::on_endpoint,
+            log_end,
+        };
         self.watch_overdue(pools.clone(), rule);
 
         // The problem ends with the brokers. Afterwards, only the log explains why their clients were cut.

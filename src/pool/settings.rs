@@ -12,7 +12,7 @@ pub use tidegate_tier::health::outlier::OutlierSettings;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnDown {
-    /// Connections are closed at a limited rate, while another endpoint is up.
+    /// Connections on which its host is silent are closed at a limited rate, while another endpoint is up.
     Close,
     /// Connections stay until TCP detects that the endpoint is dead.
     Keep,

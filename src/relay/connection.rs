@@ -1,5 +1,6 @@
 //! The part of a connection that other threads can see, and how they send it requests.
 
+use super::host_watch::HostWatch;
 use super::identity::{ClientNames, NameField};
 use super::worker_clock::WorkerClock;
 use crate::api::client_query::ID_BYTES;
@@ -20,7 +21,7 @@ use std::sync::atomic::{
 };
 use std::sync::{Arc, OnceLock};
 use std::task::Wake;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::rules::ClientFacts;
@@ -38,6 +39,8 @@ const SCHEDULED: u8 = 4;
 const MIGRATE: u8 = 8;
 /// Send the client a ping.
 const PING: u8 = 16;
+/// Serve the [`HostWatch`].
+const HOST: u8 = 32;
 
 /// The listener and the pool of a connection, and how that pool was selected.
 #[derive(Debug, Default)]
@@ -65,7 +68,7 @@ pub(super) struct Connection {
     pub(super) accepted: Instant,
     client_readiness: SocketReadiness,
     broker_readiness: SocketReadiness,
-    /// Pending requests, as bits: [`CHECK`], [`ORDER`], [`SCHEDULED`], [`MIGRATE`], [`PING`]. The session reads them without a lock.
+    /// Pending requests, as bits: [`CHECK`], [`ORDER`], [`SCHEDULED`], [`MIGRATE`], [`PING`], [`HOST`]. The session reads them without a lock.
     requests: AtomicU8,
     /// The first [`CHECK`], which enables TCP keepalive, has been requested.
     was_checked: AtomicBool,
@@ -73,6 +76,7 @@ pub(super) struct Connection {
     pub(super) is_stalled: AtomicBool,
     /// The number of jobs of this process that will close the connection. With any, it does not move to another process.
     pins: AtomicU8,
+    pub(super) host: HostWatch,
     /// The worker's tick at which bytes were last forwarded.
     active_at: AtomicU32,
     pub(super) from_client: Tally,
@@ -357,6 +361,7 @@ impl Connection {
             was_checked: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
             pins: AtomicU8::new(0),
+            host: HostWatch::default(),
             active_at: AtomicU32::new(clock.now()),
             from_client: Tally::default(),
             to_client: Tally::default(),
@@ -408,9 +413,9 @@ impl Connection {
         self.requests.fetch_and(!SCHEDULED, Acquire);
     }
 
-    /// Whether any request is pending: an order, a check, a ping or a migration.
+    /// Whether any request is pending: an order, a check, a ping, a migration, or one about the broker's host.
     pub(super) fn has_requests(&self) -> bool {
-        self.requests.load(Relaxed) & (CHECK | ORDER | MIGRATE | PING) != 0
+        self.requests.load(Relaxed) & (CHECK | ORDER | MIGRATE | PING | HOST) != 0
     }
 
     /// The reason for which it is to be closed, if that was ordered. It is final: a connection gets no second order.
@@ -455,6 +460,18 @@ impl Connection {
     /// Whether a move to another process was requested. Unlike [`Self::should_migrate`], this takes no lock.
     pub(super) fn is_migration_requested(&self) -> bool {
         self.requests.load(Relaxed) & MIGRATE != 0
+    }
+
+    /// Requests a look at the broker's host, with this grace. `None` requests the end of the watch.
+    pub(super) fn request_host_watch(&self, grace: Option<Duration>) {
+        self.host.set_grace(grace);
+        self.request(HOST);
+    }
+
+    /// Whether the [`HostWatch`] is to be served. Clears the request.
+    pub(super) fn take_host_request(&self) -> bool {
+        self.requests.load(Relaxed) & HOST != 0
+            && self.requests.fetch_and(!HOST, Acquire) & HOST != 0
     }
 
     pub(super) fn request_ping(&self) {

@@ -87,6 +87,26 @@ impl ConnectionView<'_> {
         }
     }
 
+    /// Has its worker find out whether the broker's host has been silent for `grace`. Repeat it for a newer result.
+    pub fn ask_host(&self, grace: Duration) {
+        self.connection.request_host_watch(Some(grace));
+    }
+
+    /// Ends what [`Self::ask_host`] has begun.
+    pub fn stop_asking_host(&self) {
+        self.connection.request_host_watch(None);
+    }
+
+    /// Whether [`Self::ask_host`] is in force.
+    pub fn is_host_asked(&self) -> bool {
+        self.connection.host.is_asked()
+    }
+
+    /// The last result of [`Self::ask_host`].
+    pub fn is_host_silent(&self) -> bool {
+        self.connection.host.is_silent()
+    }
+
     /// Whether it has an order to close.
     pub fn is_closing(&self) -> bool {
         self.connection.has_close_order()

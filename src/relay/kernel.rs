@@ -1,6 +1,6 @@
-//! Socket options: keepalive, the size of kernel buffers, and when the other side closed.
+//! Socket options: keepalive, the size of kernel buffers, whether the other side answers, and when it closed.
 
-use nix::sys::socket::getsockopt;
+use nix::sys::socket::{getsockopt, setsockopt};
 use rustix::net::sockopt::{
     set_socket_keepalive, set_socket_recv_buffer_size, set_tcp_keepcnt, set_tcp_keepidle,
     set_tcp_keepintvl, set_tcp_quickack, set_tcp_user_timeout, tcp_user_timeout,
@@ -9,12 +9,16 @@ use socket2::SockRef;
 use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
+use tidegate_tier::closing::down::{HostProbing, HostReading};
 
 /// Unanswered keepalive probes after which a peer counts as dead.
 const PROBES: u32 = 3;
 
-/// Size of the receive buffer in sixteenths of `socket_buffer`; the kernel adds as much again for its own bookkeeping. Brokers are near:
-/// with a round trip of 1 ms, 208 KiB allow 200 MB/s per connection.
+/// The receive buffer is bounded only for peers whose least round trip is shorter. For them the default allows 100 MB/s or more, and the
+/// kernel would grow the buffer to many megabytes. A distant peer needs those, and a bound cannot be lifted again reliably.
+const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
+
+/// Size of the receive buffer in sixteenths of `socket_buffer`; the kernel adds as much again for its own bookkeeping.
 const RECEIVED_PARTS: usize = 13;
 
 /// The most that Linux accepts (include/net/tcp.h, `MAX_TCP_KEEPCNT`).
@@ -66,6 +70,16 @@ impl TcpKeepalive {
         }
     }
 
+    /// For [`set_probes`]. It has as many probes as possible, so that tidegate closes the connections at its rate, and not the kernel all at once.
+    pub(super) fn of_host(probing: HostProbing) -> Self {
+        Self {
+            idle: probing.idle(),
+            interval: probing.interval(),
+            probes: PROBES_MAX,
+            user_timeout: Duration::ZERO,
+        }
+    }
+
     pub(super) fn apply(self, socket: impl AsFd) -> io::Result<()> {
         set_socket_keepalive(&socket, true)?;
         // The limits first: a new idle time that has passed already makes the kernel check them at once.
@@ -76,6 +90,34 @@ impl TcpKeepalive {
         set_tcp_keepidle(&socket, self.idle)?;
         Ok(())
     }
+}
+
+/// Changes when the kernel probes, or turns that off. The user timeout stays as it is.
+pub(super) fn set_probes(socket: impl AsFd, keepalive: Option<TcpKeepalive>) -> io::Result<()> {
+    // Off meanwhile, so that the kernel never judges the probes that are out by a mixture of both settings.
+    set_socket_keepalive(&socket, false)?;
+    if let Some(TcpKeepalive { idle, interval, probes, .. }) = keepalive {
+        set_tcp_keepcnt(&socket, probes)?;
+        set_tcp_keepintvl(&socket, interval)?;
+        set_socket_keepalive(&socket, true)?;
+        // Last, because only this option counts the silence so far, and probes at once if that is long enough.
+        set_tcp_keepidle(&socket, idle)?;
+    }
+    Ok(())
+}
+
+/// How long the other side has been silent, and what waits for its acknowledgement.
+pub(super) fn host_reading(socket: impl AsFd) -> io::Result<HostReading> {
+    let [first, .., last_sent_ms, _, last_data_received_ms, last_ack_received_ms] =
+        getsockopt(&socket, options::TcpInfo)?;
+    let [_state, _congestion, retransmits, probes] = first.to_ne_bytes();
+    let silent_ms = last_data_received_ms.min(last_ack_received_ms);
+    // A host whose buffer is full answers a retransmission without acknowledging the data, so the count alone would go on.
+    let retransmits = if last_sent_ms < silent_ms { retransmits } else { 0 };
+    Ok(HostReading {
+        silent_for: Duration::from_millis(silent_ms.into()),
+        unanswered: probes.max(retransmits),
+    })
 }
 
 /// Probes the peer after `idle`, and closes the connection if it answers nothing for one and a half times as long.
@@ -99,19 +141,42 @@ pub fn disable_keep_alive(socket: impl AsFd) -> io::Result<()> {
 /// For connections with bulk transfers.
 pub(super) fn bound_kernel_buffers(socket: impl AsFd, bytes: usize) -> io::Result<()> {
     bound_unsent(&socket, bytes)?;
-    set_socket_recv_buffer_size(&socket, bytes / 16 * RECEIVED_PARTS)?;
+    let [.., least_round_trip_us] = getsockopt(&socket, options::TcpInfoToMinRtt)?;
+    if Duration::from_micros(least_round_trip_us.into()) < NEAR_ROUND_TRIP {
+        let received = bytes / 16 * RECEIVED_PARTS;
+        set_socket_recv_buffer_size(&socket, received)?;
+        // A fixed buffer ends the kernel's tuning, and the window would stay as small as it is now.
+        setsockopt(&socket, options::WindowClamp, &received)?;
+    }
     Ok(())
 }
 
 mod options {
-    use nix::sys::socket::sockopt::GetStruct;
-    use nix::{getsockopt_impl, libc};
+    use nix::sys::socket::sockopt::{GetStruct, SetUsize};
+    use nix::{getsockopt_impl, libc, setsockopt_impl};
 
     /// The beginning of `struct tcp_info`, whose length depends on the kernel and on the C library.
     #[derive(Clone, Copy)]
     pub(super) struct TcpInfo;
 
     getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, [u32; 15], GetStruct<[u32; 15]>);
+
+    /// The same up to `tcpi_min_rtt`, which Linux has had since 4.6.
+    #[derive(Clone, Copy)]
+    pub(super) struct TcpInfoToMinRtt;
+
+    getsockopt_impl!(
+        TcpInfoToMinRtt,
+        libc::IPPROTO_TCP,
+        libc::TCP_INFO,
+        [u32; 38],
+        GetStruct<[u32; 38]>
+    );
+
+    #[derive(Clone, Copy)]
+    pub(super) struct WindowClamp;
+
+    setsockopt_impl!(WindowClamp, libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, usize, SetUsize);
 }
 
 /// What the kernel knows of a connection whose other side has closed; `None` of one that is open.
@@ -196,6 +261,22 @@ mod tests {
             assert_eq!(tcp_keepidle(&socket).unwrap(), IDLE_MAX);
             assert!(Duration::from_millis(tcp_user_timeout(&socket).unwrap().into()) > day);
         }
+    }
+
+    /// A socket without a connection has no round trip yet, which counts as a long one.
+    #[test]
+    fn the_receive_buffer_is_bounded_only_for_a_peer_that_is_known_to_be_near() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let is_bounded = |socket: SockRef<'_>| {
+            bound_kernel_buffers(&*socket, 16 * 1024).unwrap();
+            assert_eq!(socket.tcp_notsent_lowat().unwrap(), 16 * 1024);
+            socket.recv_buffer_size().unwrap() == 2 * 13 * 1024
+        };
+        let unconnected = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None);
+        assert!(!is_bounded((&unconnected.unwrap()).into()));
+        // A busy machine can stretch a single handshake.
+        let connect = || std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        assert!((0..20).any(|_| is_bounded((&connect()).into())));
     }
 
     #[test]

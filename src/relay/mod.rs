@@ -20,6 +20,7 @@ mod end;
 mod event_loop;
 mod forward;
 mod guard;
+mod host_watch;
 mod identity;
 mod inbox;
 mod kernel;

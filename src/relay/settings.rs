@@ -84,8 +84,8 @@ pub struct Settings {
     pub slow_timeout: Duration,
     /// The operator has set `slow_timeout`, so it also applies within a client's keep-alive.
     pub is_slow_timeout_set: bool,
-    /// `socket_buffer`: kernel buffer per direction, 16 KiB to 16 MiB, default 256KiB. That is enough for bulk transfers, and limits the
-    /// cost of a client that does not read.
+    /// `socket_buffer`: unsent bytes in the kernel, and the receive buffer for a near peer; 16 KiB to 16 MiB, default 256KiB. That is enough
+    /// for bulk transfers, and limits the cost of a client that does not read.
     pub socket_buffer: usize,
     /// `tcp_keepalive`: idle time before the kernel probes both sides, 1s to 1d, default 60s; 0s = off.
     pub tcp_keepalive: Duration,

@@ -52,6 +52,7 @@ impl Socket {
             Ok(()) | Err(Errno::INPROGRESS | Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
+        connection.host.reset();
         let connection = Arc::clone(connection);
         let socket = Self::watched(TcpStream::from(fd), connection, Side::Broker, false)?;
         poll_fn(|_| socket.poll_connected()).await?;
@@ -77,6 +78,13 @@ impl Socket {
         side: Side,
     ) -> io::Result<Self> {
         Self::watched(TcpStream::from(socket), connection, side, true)
+    }
+
+    /// Serves the host watch of a client that waits for its broker's answer on this socket.
+    pub(crate) fn watch_host(&self) {
+        if self.side == Side::Broker && self.connection.take_host_request() {
+            self.connection.host.serve(self, None);
+        }
     }
 
     pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {

@@ -14,6 +14,7 @@ use crate::wills::{HeldConnection, HeldSocket, HoldTicket, Wills};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_tier::closing::down::HostReading;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::wills::ComebackStage;
 use tidegate_wire::mqtt::{Connect, Framer};
@@ -81,6 +82,13 @@ impl SocketlessConnection {
     pub(crate) fn order(&self) -> Option<CloseReason> {
         self.connection.clear_scheduled();
         self.connection.order()
+    }
+
+    /// Answers the closer's question about the broker's host, if there is one.
+    pub(crate) fn watch_host(&self, reading: impl FnOnce() -> HostReading) {
+        if self.connection.take_host_request() {
+            self.connection.host.record(reading());
+        }
     }
 
     /// Whether an upgrade may move it.

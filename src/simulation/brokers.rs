@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
+use tidegate_tier::closing::down::HostReading;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::mqtt::DISCONNECT;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -107,7 +108,10 @@ pub(super) struct Brokers {
     /// By device.
     last_links: Vec<Option<usize>>,
     pub(super) links: Vec<Link>,
+    /// Those that take no new connections.
     pub(super) down: BTreeSet<usize>,
+    /// Since when the host of a broker has acknowledged nothing.
+    pub(super) silent_hosts: BTreeMap<usize, Ms>,
     /// From a CONNECT to its CONNACK, and from our close to the broker's.
     pub(super) latency: Ms,
     held: BTreeMap<usize, HeldBytes>,
@@ -233,6 +237,14 @@ impl BrokerSide {
 
     pub(super) fn is_open(&self) -> bool {
         self.change(|link| link.end.is_none())
+    }
+
+    /// As if the kernel probed once a second.
+    pub(super) fn host_reading(&self) -> HostReading {
+        let brokers = self.brokers.lock();
+        let since = brokers.silent_hosts.get(&brokers.links[self.number].broker);
+        let silent_for = Duration::from_millis(since.map_or(0, |since| now_ms() - since).into());
+        HostReading { silent_for, unanswered: silent_for.as_secs().try_into().unwrap_or(u8::MAX) }
     }
 
     /// From now on, the broker's messages wait to be read.

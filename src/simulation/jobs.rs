@@ -3,7 +3,7 @@
 use super::brokers::endpoint;
 use super::devices::Device;
 use super::process::POOL;
-use super::threads::{Ms, sleep_ms};
+use super::threads::{Ms, now_ms, sleep_ms};
 use super::world::{Setup, World, spread};
 use std::sync::Arc;
 
@@ -157,5 +157,28 @@ fn a_silent_member_is_remembered_with_the_brokers_that_it_used() {
         assert_eq!(view.counting().count(), 0);
         let uses = |broker| view.members.iter().map(move |member| member.uses(endpoint(broker)));
         assert_eq!(uses(0).chain(uses(1)).collect::<Vec<_>>(), [true, false, false, false]);
+    });
+}
+
+#[test]
+fn a_broker_that_is_down_keeps_its_clients_until_its_host_has_been_silent_for_the_grace() {
+    let settings = "drain.rate = 50".to_owned();
+    Setup { settings, ..Setup::new(5, 3, 2) }.run(|world| async move {
+        populate(&world, |id| Device { absence: None, ..Device::plain(id) }, &[100; 3], 1).await;
+        let set_silent = |is_silent: bool| {
+            world.brokers.lock().silent_hosts =
+                is_silent.then(|| (0, now_ms())).into_iter().collect();
+        };
+        world.brokers.lock().down.insert(0);
+        assert_eq!(closed_within(&world, 60_000).await, 0, "it only takes no new connections");
+        for is_silent in [true, false, true] {
+            set_silent(is_silent);
+            assert_eq!(closed_within(&world, 9500).await, 0, "a pause within the grace");
+        }
+        assert!(world.wait_until(7000, || world.closed() > 0).await);
+        sleep_ms(2000).await;
+        let closed = closed_within(&world, 2000).await;
+        assert!((90..=110).contains(&closed), "{closed} at the tier's rate of 50 a second");
+        assert!(world.wait_until(5000, || world.closed() == 300).await);
     });
 }

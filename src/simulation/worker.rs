@@ -139,6 +139,7 @@ impl Worker {
         if let Some(reason) = relayed.connection.order() {
             return self.thread.spawn(close(relayed, reason));
         }
+        relayed.connection.watch_host(|| relayed.broker.host_reading());
         let key = relayed.connection.key() as usize;
         let mut all = self.relayed.lock();
         if all.len() <= key {

@@ -4,6 +4,7 @@
 
 use crate::cluster::Tier;
 use crate::live::run_cli;
+use crate::manual_broker::fall_silent;
 use crate::rig::http_request;
 use crate::running::{BINARY, RunningBinary};
 use crate::support::client::{Client, Dialer};
@@ -200,7 +201,7 @@ async fn a_repeated_kick_spares_the_clients_that_have_come_back() {
 
 #[tokio::test]
 async fn the_members_share_the_rate_for_a_broker_that_is_down() {
-    // Its connections stay open when it stops listening.
+    // Its connections stay open when it stops listening, and its host falls silent.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, [other, _]) = (listener.local_addr().unwrap(), brokers().await);
     let (mut tasks, listening) = (JoinSet::new(), CancellationToken::new());
@@ -208,9 +209,14 @@ async fn the_members_share_the_rate_for_a_broker_that_is_down() {
     tasks.spawn(async move {
         let mut connections = JoinSet::new();
         while let Some(Ok((mut stream, _))) = end.run_until_cancelled(listener.accept()).await {
+            let end = end.clone();
             connections.spawn(async move {
-                while stream.read(&mut [0; 64]).await.is_ok_and(|bytes| bytes > 0) {
+                while let Some(Ok(1..)) = end.run_until_cancelled(stream.read(&mut [0; 64])).await {
                     stream.write_all(b"\x20\x02\0\0").await.ok();
+                }
+                if end.is_cancelled() {
+                    fall_silent(&stream);
+                    std::future::pending::<()>().await;
                 }
             });
         }

@@ -1,6 +1,6 @@
 //! Timeouts and buffer limits between accept and close, and how faulty peers affect others.
 
-use crate::manual_broker::{CONNACK, ManualBroker, any, join, join_as};
+use crate::manual_broker::{ManualBroker, any, fall_silent, fill, join, join_as};
 use crate::rig::Rig;
 use crate::support::client::{Client, ConnectError, Dialer};
 use crate::support::fake::{FakeBroker, Script};
@@ -239,30 +239,35 @@ async fn plain_mqtt_and_old_tls_on_a_tls_port_are_named_and_answered() {
 }
 
 #[tokio::test]
-async fn a_dead_host_does_not_keep_its_clients() {
-    let (dies, lives) =
-        (ManualBroker::start().await, FakeBroker::start(any(), Script::Serve).await.unwrap());
+async fn a_broker_that_is_down_loses_only_the_connections_on_which_its_host_is_silent() {
+    let down = ManualBroker::start().await;
+    let lives = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let pool = "on_down_grace = \"0s\"\nhealth = { interval = \"100ms\", fast_interval = \"100ms\", rise = 1, fall = 1 }";
-    let rig = Rig::start_bare(&[dies.addr(), lives.addr()], pool);
+    let rig = Rig::start_bare(&[down.addr(), lives.addr()], pool);
     rig.wait_eligible(2).await;
-    // One client each: the second broker keeps its own.
-    let dialer = rig.plain();
-    let connect = |id: &str| Connect::new(Version::V311, id);
-    let mut first = dialer.open().await.unwrap();
-    let mut second = dialer.open().await.unwrap();
-    first.write_all(&connect("a").bytes()).await.unwrap();
-    second.write_all(&connect("b").bytes()).await.unwrap();
-    let mut socket = dies.accept().await;
-    socket.write_all(CONNACK).await.unwrap();
-    let mut replies = [[0; 4]; 2];
-    within("CONNACK", first.read_exact(&mut replies[0])).await.unwrap();
-    within("CONNACK", second.read_exact(&mut replies[1])).await.unwrap();
-    // Its connections are silent, and its port refuses.
-    drop(dies);
-    rig.wait_closed("mqtt", "endpoint_down", 1.0).await;
-    rig.wait_metric("tidegate_connections_joined{listener=\"mqtt\"}", |joined| {
-        (joined - 1.0).abs() < 0.5
-    })
-    .await;
-    drop(socket);
+    rig.post(&format!("/api/v1/endpoints/{}/drain", lives.addr())).await;
+    rig.wait_eligible(1).await;
+    let join = async || join(&rig, &down, Version::V311, 600).await;
+    let (mut idle, mut unread) = (join().await, join().await);
+    let (silent_idle, mut silent_sending) = (join().await, join().await);
+    fill(&mut unread.0).await;
+    rig.post(&format!("/api/v1/endpoints/{}/undrain", lives.addr())).await;
+    rig.wait_eligible(2).await;
+
+    drop(down);
+    fall_silent(&silent_idle.1);
+    fall_silent(&silent_sending.1);
+    silent_sending.0.write_all(&[0xc0, 0]).await.unwrap();
+    for mut client in [silent_idle.0, silent_sending.0] {
+        assert_eq!(within("the end", client.read(&mut [0])).await.unwrap(), 0);
+    }
+    rig.wait_closed("mqtt", "endpoint_down", 2.0).await;
+    for (client, socket) in [&mut idle, &mut unread] {
+        socket.write_all(&[0xd0, 0]).await.unwrap();
+        within("the PINGRESP", client.read_exact(&mut [0; 2])).await.unwrap();
+    }
+
+    // The earlier answers do not vouch for it.
+    fall_silent(&idle.1);
+    rig.wait_closed("mqtt", "endpoint_down", 3.0).await;
 }

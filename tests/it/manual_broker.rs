@@ -84,3 +84,14 @@ pub(crate) async fn fill(socket: &mut TcpStream) {
         written.unwrap();
     }
 }
+
+/// Lets this socket drop all that arrives, without an acknowledgement, as a host that has failed. No packet on loopback has the TTL that
+/// it then demands, and unlike a firewall that needs no privilege.
+pub(crate) fn fall_silent(socket: &TcpStream) {
+    use nix::sys::socket::sockopt::SetUsize;
+    use nix::{libc, setsockopt_impl};
+    #[derive(Clone, Copy)]
+    struct MinTtl;
+    setsockopt_impl!(MinTtl, libc::IPPROTO_IP, libc::IP_MINTTL, usize, SetUsize);
+    nix::sys::socket::setsockopt(socket, MinTtl, &255).unwrap();
+}

@@ -1,6 +1,6 @@
 //! Default settings, and brokers that are slow, hang, or close at a wrong password. Whoever a plain proxy would get in gets in, with one login.
 
-use crate::manual_broker::{CONNACK, ManualBroker, any};
+use crate::manual_broker::{CONNACK, ManualBroker, any, fall_silent};
 use crate::rig::Rig;
 use crate::stalled_brokers::{RETRIES, assert_abandoned, assert_served, send_connect};
 use crate::support::client::Client;
@@ -140,16 +140,16 @@ async fn empty_kick_and_a_stop_close_a_client_that_waits_for_its_connack() {
 }
 
 #[tokio::test]
-async fn on_down_closes_a_client_that_waits_for_its_connack() {
+async fn on_down_closes_a_client_that_waits_for_the_connack_of_a_silent_host() {
     let slow = ManualBroker::start().await;
     let quick = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let pool =
         "on_down_grace = \"0s\"\nhealth = { interval = \"100ms\", fast_interval = \"100ms\" }";
     let rig = Rig::start_bare(&[slow.addr(), quick.addr()], pool);
-    let Waiting { rig, slow, quick: _quick, client: _client, mut socket } =
+    let Waiting { rig, slow, quick: _quick, client: _client, socket } =
         Waiting::behind(rig, slow, quick).await;
     drop(slow);
-    assert_abandoned(&mut socket).await;
+    fall_silent(&socket);
     rig.wait_closed("mqtt", "endpoint_down", 1.0).await;
 }
 

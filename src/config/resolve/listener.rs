@@ -463,8 +463,9 @@ fn relay(table: &ConfigTable<'_>) -> relay::Settings {
         socket_buffer: table.key(
             "socket_buffer",
             size(16 << 10..=16 << 20).or(default.socket_buffer),
-            "Kernel buffer of a connection in each direction, beside the buffers of tidegate. It also limits what a client costs that does \
-             not read. Raise it for bulk transfers over long distances; lower it where many clients are slow.",
+            "Limits what the kernel keeps for a connection, and so what a client costs that does not read: the data that is not sent yet, \
+             and the receive buffer for a peer whose round trip is below 2 ms. For more distant peers the kernel tunes the receive buffer, \
+             so long links need no setting. Lower it where many clients are slow.",
         ),
         keep_alive_factor: table.key(
             "keep_alive_factor",

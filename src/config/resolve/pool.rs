@@ -105,9 +105,9 @@ fn settings(table: &ConfigTable<'_>, name: &str) -> (Settings, Option<ProxyProto
         "on_down",
         word(&[("close", OnDown::Close), ("keep", OnDown::Keep)]).or(pool.on_down),
         "What happens to the connections of a broker that is down and does not even accept the TCP connections of this instance's probes. \
-         \"close\": they are closed after on_down_grace, at drain.rate, while another broker of the pool, or of its fallback, is up. \
-         Clients of a failed host would otherwise stay there, and lose what they publish, until TCP gives up. \"keep\": they end when \
-         TCP detects the failure, and continue if only the probes failed.",
+         \"close\": a connection is closed if the broker's host has also acknowledged nothing on it for on_down_grace. That happens at \
+         drain.rate, while another broker of the pool, or of its fallback, is up. Clients of a failed host would otherwise stay there, and \
+         lose what they publish, until TCP gives up. \"keep\": they end when TCP detects the failure, and outlast a longer pause of the host.",
     );
     connect_settings(table, &mut pool);
     limits(table, &mut pool);
@@ -141,7 +141,7 @@ fn closing_delays(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.on_down_grace = table.key(
         "on_down_grace",
         duration(s(0)..=s(HOUR)).or(pool.on_down_grace),
-        "A broker that is up again within this time keeps its connections.",
+        "A broker that is up again within this time, or whose host answers again, keeps its connections.",
     );
     pool.empty_vanished_after = table.key(
         "empty_vanished_after",

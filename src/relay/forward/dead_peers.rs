@@ -31,14 +31,23 @@ impl Relay {
     /// from.
     pub(crate) fn enable_keep_alive(&mut self) {
         self.watch = DeadPeerWatch::Kernel;
-        let Some(idle_s) = self.keep_alive_s else {
+        let Some(usual) = self.usual_keep_alive() else {
             return;
         };
-        let usual = TcpKeepalive::after(Duration::from_secs(idle_s.into()));
         let silence =
             silence_despite_probes(&self.guard.context.settings, self.mqtt_keep_alive_s());
         self.client.keep_alive(silence.map_or(usual, |silence| usual.allowing(silence)));
         self.broker.keep_alive(usual);
+        self.guard.connection.host.resume(self.broker.socket());
+    }
+
+    fn usual_keep_alive(&self) -> Option<TcpKeepalive> {
+        self.keep_alive_s.map(|idle_s| TcpKeepalive::after(Duration::from_secs(idle_s.into())))
+    }
+
+    /// The keepalive that the broker's socket has while its host is not asked.
+    pub(super) fn broker_keep_alive(&self) -> Option<TcpKeepalive> {
+        self.usual_keep_alive().filter(|_| self.watch != DeadPeerWatch::Off)
     }
 
     /// The connection has ended, so the kernel need not wait for the client's keep-alive any longer.

@@ -180,6 +180,8 @@ impl Relay {
         let Some(slot) = self.slot.take() else {
             return false;
         };
+        // The other process would not know that the socket is probing.
+        connection.host.stop(broker, self.broker_keep_alive());
         let (disconnect_hint, awaits_reply) = (self.up.disconnect_hint(), self.awaits_reply);
         let mut state =
             self.guard.state(position, disconnect_hint, awaits_reply, self.keep_alive_s);
@@ -401,7 +403,7 @@ impl Relay {
         }
     }
 
-    /// Handles requests from other threads: orders, pings and checks. Returns the end if there is one.
+    /// Handles requests from other threads: orders, the host watch, pings and checks. Returns the end if there is one.
     fn handle_requests(&mut self, admitted: Option<&impl Admission>) -> Option<ConnectionEnd> {
         if let Some(reason) = self.guard.connection.order() {
             self.client.set_close_reason(reason);
@@ -417,6 +419,9 @@ impl Relay {
                 }
                 _ => reason.into(),
             });
+        }
+        if self.guard.connection.take_host_request() {
+            self.guard.connection.host.serve(self.broker.socket(), self.broker_keep_alive());
         }
         // While the broker is slow or the client has sent too much, the client's answers are not read.
         let is_reading = self.broker.unsent() == 0 && !self.is_paused();

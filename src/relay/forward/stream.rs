@@ -436,6 +436,7 @@ impl Stream {
         /// Reads without application bytes before other connections are polled.
         const EMPTY_READS_MAX: usize = 8;
         poll_fn(|task| {
+            self.socket.watch_host();
             with_scratch(|scratch| {
                 for _ in 0..EMPTY_READS_MAX {
                     match ready!(self.poll_read(&mut scratch.inbound))? {

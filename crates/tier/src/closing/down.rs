@@ -1,11 +1,119 @@
-//! When the connections of a broker that is down are closed. A host that fails does not close them itself. Reports of other members do not
-//! count: they may fail to reach a broker that serves this member's clients well.
+//! When the connections of a broker that is down are closed. A host that fails does not close them itself.
+//!
+//! Failing probes only show that a broker takes no new connections. It may be out of open files and serve its clients well. So a connection
+//! is closed only if the broker's host has also stopped acknowledging on that connection. Reports of other members do not count: they may
+//! fail to reach a broker that this member reaches.
 
 use crate::endpoint::EndpointId;
 use crate::health::snapshot::{EndpointSnapshot, EndpointState};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The endpoints whose connections have to be closed now. `has_fallback`: another pool could serve their clients.
+/// One packet without an acknowledgement may just have been lost, or be under way.
+const UNANSWERED_MIN: u8 = 2;
+
+/// The kernel counts the times of TCP keepalive in whole seconds.
+const KEEPALIVE_UNIT: Duration = Duration::from_secs(1);
+
+/// What the kernel knows of the other end of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct HostReading {
+    /// Since its last segment.
+    pub silent_for: Duration,
+    /// Probes or retransmissions that have been sent since then.
+    pub unanswered: u8,
+}
+
+/// How the host of a broker that is down is asked whether it is still there, on each connection.
+#[derive(Clone, Copy, Debug)]
+pub struct HostProbing {
+    grace: Duration,
+}
+
+impl HostProbing {
+    /// `grace` is `on_down_grace`.
+    pub const fn new(grace: Duration) -> Self {
+        Self { grace }
+    }
+
+    /// The silence after which the kernel sends a keepalive probe. An answer must not vouch for long, because the host may fail later.
+    pub fn idle(self) -> Duration {
+        self.part_of_grace(3)
+    }
+
+    /// The time between two probes without an answer.
+    pub fn interval(self) -> Duration {
+        self.part_of_grace(10)
+    }
+
+    /// How often the result is read. Each reading wakes the connection.
+    fn reading_interval(self) -> Duration {
+        self.grace.max(KEEPALIVE_UNIT) / 4
+    }
+
+    /// Whether the host has left data or probes unanswered for the whole grace. The first probe only came after [`Self::idle`].
+    ///
+    /// Silence alone is no evidence: while a broker reads nothing and its window is closed, the kernel has nothing to ask for minutes.
+    pub fn finds_silent(self, reading: HostReading) -> bool {
+        reading.unanswered >= UNANSWERED_MIN && reading.silent_for >= self.idle() + self.grace
+    }
+
+    fn part_of_grace(self, parts: u64) -> Duration {
+        Duration::from_secs(self.grace.as_secs() / parts).max(KEEPALIVE_UNIT)
+    }
+}
+
+/// The name of a pool, and one of its endpoints.
+pub type PoolEndpoint<'p> = (&'p str, EndpointId);
+
+/// The endpoints whose hosts are being asked, and when each is read next.
+#[derive(Debug, Default)]
+pub struct AskedHosts {
+    next: BTreeMap<String, BTreeMap<EndpointId, Instant>>,
+    visited_at: Option<Instant>,
+}
+
+impl AskedHosts {
+    /// `down` has the endpoints to ask, each with its grace. Returns those that are due, if the connections have to be visited now. That is
+    /// also the case when an endpoint is no longer asked. Visits are `pause` apart, because each costs as much as one for all endpoints.
+    pub fn advance<'p>(
+        &mut self,
+        down: &[(PoolEndpoint<'p>, Duration)],
+        pause: Duration,
+        now: Instant,
+    ) -> Option<BTreeMap<PoolEndpoint<'p>, Duration>> {
+        if self.visited_at.is_some_and(|at| now < at + pause) {
+            return None;
+        }
+        let mut next = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let mut due = BTreeMap::new();
+        for &((pool, endpoint), grace) in down {
+            let mut at = self.next_at((pool, endpoint)).unwrap_or(now);
+            if at <= now {
+                due.insert((pool, endpoint), grace);
+                at = now.max(at + HostProbing::new(grace).reading_interval());
+            }
+            next.entry(pool.to_owned()).or_default().insert(endpoint, at);
+        }
+        if next == self.next {
+            return None;
+        }
+        self.next = next;
+        self.visited_at = Some(now);
+        Some(due)
+    }
+
+    /// Whether the host of this endpoint is being asked.
+    pub fn contains(&self, place: PoolEndpoint<'_>) -> bool {
+        self.next_at(place).is_some()
+    }
+
+    fn next_at(&self, (pool, endpoint): PoolEndpoint<'_>) -> Option<Instant> {
+        self.next.get(pool)?.get(&endpoint).copied()
+    }
+}
+
+/// The endpoints that have been down for `grace`, and whose clients have an alternative. `has_fallback`: another pool could serve their clients.
 pub fn overdue_endpoints(
     endpoints: &[EndpointSnapshot],
     grace: Duration,
@@ -26,6 +134,46 @@ mod tests {
     use crate::endpoint::Target;
     use crate::fixtures::{endpoint as id, start};
     use EndpointState::{Down, Ejected, Up};
+
+    #[test]
+    fn a_host_is_silent_only_if_it_was_asked_in_vain_for_the_whole_grace() {
+        for (grace_s, silent_s, unanswered, expected) in [
+            (10, 13, 10, true),
+            (10, 12, 9, false),
+            // A closed window, between two of its probes and during one.
+            (10, 120, 0, false),
+            (10, 120, 1, false),
+            (10, 240, 2, true),
+            (0, 1, 1, false),
+            (0, 2, 2, true),
+            (3600, 4799, 9, false),
+        ] {
+            let reading = HostReading { silent_for: Duration::from_secs(silent_s), unanswered };
+            let probing = HostProbing::new(Duration::from_secs(grace_s));
+            assert_eq!(probing.finds_silent(reading), expected, "{probing:?} {reading:?}");
+        }
+    }
+
+    #[test]
+    fn connections_are_visited_four_times_in_a_grace_and_once_more_at_the_end() {
+        let down = [(("pool", id(1)), Duration::from_secs(8))];
+        let mut asked = AskedHosts::default();
+        for (at_ms, down, expected) in [
+            (0, &[][..], None),
+            (1000, &down, Some(1)),
+            (2900, &down, None),
+            (3200, &down, Some(1)),
+            (5000, &down, Some(1)),
+            (5050, &[], None),
+            (5100, &[], Some(0)),
+            (9000, &[], None),
+        ] {
+            let now = start() + Duration::from_millis(at_ms);
+            let due = asked.advance(down, Duration::from_millis(100), now);
+            assert_eq!(due.map(|due| due.len()), expected, "at {at_ms} ms");
+        }
+        assert!(!asked.contains(down[0].0));
+    }
 
     #[test]
     fn an_endpoint_is_due_after_the_grace_if_its_clients_have_an_alternative() {

@@ -1,0 +1,112 @@
+//! Asks the host of a broker that is down whether it is still there, on one connection.
+//!
+//! The closer asks, the connection's worker looks at the socket, and the closer reads the result. The kernel does the probing, so a busy
+//! worker cannot make a host look silent. `tidegate_tier::closing::down` has the rule.
+
+use super::kernel::{self, TcpKeepalive};
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
+use std::time::Duration;
+use tidegate_tier::closing::down::{HostProbing, HostReading};
+
+/// Four bytes, because every connection has one.
+#[derive(Debug, Default)]
+pub(super) struct HostWatch {
+    /// `on_down_grace` in seconds, and at least 1, while the host is asked. Otherwise 0. Only the closer writes it.
+    grace_s: AtomicU16,
+    /// The socket has the keepalive of [`HostProbing`].
+    is_probing: AtomicBool,
+    is_silent: AtomicBool,
+}
+
+impl HostWatch {
+    /// `None` ends the watch. The connection's worker has to be woken afterwards.
+    pub(super) fn set_grace(&self, grace: Option<Duration>) {
+        let seconds = grace.map_or(0, |grace| grace.as_millis().div_ceil(1000).max(1));
+        self.grace_s.store(u16::try_from(seconds).unwrap_or(u16::MAX), Relaxed);
+    }
+
+    pub(super) fn is_asked(&self) -> bool {
+        self.grace_s.load(Relaxed) > 0
+    }
+
+    /// Whether the host was silent when it was last asked.
+    pub(super) fn is_silent(&self) -> bool {
+        self.is_asked() && self.is_silent.load(Relaxed)
+    }
+
+    fn probing(&self) -> Option<HostProbing> {
+        let seconds = self.grace_s.load(Relaxed);
+        (seconds > 0).then(|| HostProbing::new(Duration::from_secs(seconds.into())))
+    }
+
+    /// Does what the closer has requested. `usual` is the keepalive of the broker's socket while nobody asks.
+    pub(super) fn serve(&self, socket: impl AsFd, usual: Option<TcpKeepalive>) {
+        if !self.is_asked() {
+            return self.stop(socket, usual);
+        }
+        if !self.is_probing.swap(true, Relaxed) {
+            self.resume(&socket);
+        }
+        // If the socket has failed, the next read reports it.
+        if let Ok(reading) = kernel::host_reading(&socket) {
+            self.record(reading);
+        }
+    }
+
+    pub(super) fn record(&self, reading: HostReading) {
+        let is_silent = self.probing().is_some_and(|probing| probing.finds_silent(reading));
+        self.is_silent.store(is_silent, Relaxed);
+    }
+
+    /// Goes on probing after the socket's keepalive has been set for another reason.
+    pub(super) fn resume(&self, socket: impl AsFd) {
+        if let Some(probing) = self.probing().filter(|_| self.is_probing.load(Relaxed)) {
+            let _failed = kernel::set_probes(socket, Some(TcpKeepalive::of_host(probing)));
+        }
+    }
+
+    /// Gives the socket its usual keepalive again.
+    pub(super) fn stop(&self, socket: impl AsFd, usual: Option<TcpKeepalive>) {
+        if self.is_probing.load(Relaxed) {
+            let _failed = kernel::set_probes(socket, usual);
+        }
+        self.reset();
+    }
+
+    /// The connection has a new socket to a broker.
+    pub(super) fn reset(&self) {
+        self.is_probing.store(false, Relaxed);
+        self.is_silent.store(false, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::net::sockopt::{socket_keepalive, tcp_keepcnt, tcp_keepidle, tcp_user_timeout};
+    use std::net::TcpListener;
+
+    #[test]
+    fn asking_keeps_the_kernels_time_limit_and_leaves_nothing_behind() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let options = || {
+            let probes = (tcp_keepidle(&socket).unwrap().as_secs(), tcp_keepcnt(&socket).unwrap());
+            (
+                socket_keepalive(&socket).unwrap().then_some(probes),
+                tcp_user_timeout(&socket).unwrap(),
+            )
+        };
+        for usual in [None, Some(TcpKeepalive::after(Duration::from_secs(60)))] {
+            usual.inspect(|usual| usual.apply(&socket).unwrap());
+            let before = options();
+            let watch = HostWatch::default();
+            watch.set_grace(Some(Duration::from_secs(10)));
+            watch.serve(&socket, usual);
+            assert_eq!(options(), (Some((3, 127)), before.1));
+            watch.set_grace(None);
+            watch.serve(&socket, usual);
+            assert_eq!(options(), before);
+        }
+    }
+}
