@@ -269,8 +269,12 @@ fn settings(parameters: &Parameters<'_>, global: &Global<'_>) -> TomlTable {
         "outlier.failures",
         parameters.number("error-limit").map(|count| count.min(1000)),
     );
-    // The default of on_down.
-    parameters.take("on-marked-down");
+    if parameters.take("on-marked-down") == Some("shutdown-sessions") {
+        let text = "on_down = \"close\", the default, is narrower: it closes a connection only when the broker's host has acknowledged nothing on it for on_down_grace. A broker that only fails its check keeps its clients";
+        parameters.report("on-marked-down", NoteLevel::Explains, text);
+    } else {
+        settings.set("on_down", "keep");
+    }
     let is_address = |method: &str| method.parse::<IpAddr>().is_ok();
     for parameter in
         parameters.named(&["init-addr"]).filter(|init| init.value.split(',').any(is_address))

@@ -283,7 +283,7 @@ impl<'a> Port<'a> {
             rules.settings.remove("preface_timeout");
         } else if rules.settings.has("preface_timeout") && listener.settings.has("tls") {
             // It would apply to the handshake as well.
-            listener.settings.set("tls.handshake_timeout", "15s");
+            listener.settings.set("tls.handshake_timeout", "30s");
         }
         listener.settings.extend(rules.settings);
         if let Some(balancers) =
