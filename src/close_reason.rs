@@ -44,7 +44,7 @@ pub enum CloseReason {
     #[strum(
         message = "one side read too slowly",
         props(
-            remedy = "Check for a broker that hangs. For clients that read slowly or sleep, leave `slow_timeout` out, or raise it if they have no keep-alive."
+            remedy = "Check for a broker that hangs. For clients that read slowly or sleep, leave `slow_timeout` out."
         )
     )]
     SlowConsumer,

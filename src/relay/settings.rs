@@ -61,7 +61,7 @@ pub struct Settings {
     pub accept_proxy: Vec<Network>,
     /// `protocol = "mqtt-ws"`: `ws`, `trust_forwarded`, `ping_interval`.
     pub ws: Option<WebSocketSettings>,
-    /// `tls.handshake_timeout`: from accept to the end of the TLS handshake, without the time in our queues; 100ms to 5m, default 15s, or
+    /// `tls.handshake_timeout`: from accept to the end of the TLS handshake, without the time in our queues; 100ms to 5m, default 30s, or
     /// `preface_timeout` if that is set and is not 10s.
     pub handshake_timeout: Duration,
     /// `preface_bytes_max`: largest CONNECT and CONNACK, 64 B to 1 MiB, default 256KiB: a will, a user name and a password may have 64 KiB
@@ -128,7 +128,7 @@ impl Default for Settings {
             mqtt: MqttRules::default(),
             accept_proxy: Vec::new(),
             ws: None,
-            handshake_timeout: Duration::from_secs(15),
+            handshake_timeout: Duration::from_secs(30),
             preface_bytes_max: 256 * 1024,
             join_timeout: Duration::from_secs(20),
             keep_alive_factor: 1.5,

@@ -250,7 +250,7 @@ fn the_reference_names_every_key_that_the_code_knows() {
 
 #[test]
 fn a_written_preface_timeout_applies_to_the_handshake_unless_it_is_the_former_default() {
-    for (written, expected) in [(None, [30, 15]), (Some(10), [10, 15]), (Some(30), [30, 30])] {
+    for (written, expected) in [(None, [30, 30]), (Some(10), [10, 30]), (Some(20), [20, 20])] {
         let key =
             written.map(|seconds| format!("preface_timeout = \"{seconds}s\"")).unwrap_or_default();
         let text = format!(

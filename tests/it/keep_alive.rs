@@ -2,7 +2,7 @@
 //!
 //! A client with a keep-alive of 0 serves as the clock: it begins last, and the usual timeouts close it.
 
-use crate::manual_broker::{CONNACK, ManualBroker, join, join_as};
+use crate::manual_broker::{CONNACK, ManualBroker, fill, join, join_as};
 use crate::rig::Rig;
 use crate::support::machine;
 use crate::support::packet::{Connect, Version, publish};
@@ -233,16 +233,19 @@ async fn a_subscriber_whose_backlog_fits_into_the_kernel_stays_connected_while_i
 }
 
 #[tokio::test]
-async fn a_slow_client_without_a_keep_alive_is_closed_though_it_sends() {
+async fn a_slow_connection_is_closed_only_when_its_client_neither_reads_nor_keeps_its_keep_alive() {
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], "", "");
-    let mut tasks = JoinSet::new();
-    let (mut client, socket) = join(&rig, &broker, Version::V311, 0).await;
-    flood(&mut tasks, socket);
-    tasks.spawn(async move {
-        while client.write_all(PINGREQ).await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    });
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let (mut publisher, mut stalled) = join(&rig, &broker, Version::V311, 1).await;
+    fill(&mut publisher).await;
+    let (mut without_keep_alive, mut socket) = join(&rig, &broker, Version::V311, 0).await;
+    fill(&mut socket).await;
+    let (_overdue, flooded) = join(&rig, &broker, Version::V311, 2).await;
+    let mut flooding = JoinSet::new();
+    flood(&mut flooding, flooded);
+    // It ends when the last connection does, whose timeouts are the last to run out.
+    within("the close", async { Ok(flooding.join_all().await) }).await.unwrap();
     rig.wait_closed("mqtt", "slow_consumer", 1.0).await;
+    assert_connected(&mut stalled, PINGREQ, &mut publisher).await;
+    assert_connected(&mut without_keep_alive, PINGREQ, &mut socket).await;
 }

@@ -4,8 +4,8 @@ use crate::manual_broker::CONNACK;
 use crate::rig::Rig;
 use crate::support::client::{Client, ConnectError};
 use crate::support::fake::{FakeBroker, Script};
-use crate::support::packet::{Connect, Version, subscribe};
-use crate::support::wait::within;
+use crate::support::packet::{Connect, Version, publish, subscribe};
+use crate::support::wait::{self, within};
 use std::time::Duration;
 use tidegate_wire::mqtt::DISCONNECT;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -62,7 +62,7 @@ async fn a_client_that_gives_up_in_the_queue_uses_no_turn() {
     assert!(broker.accepted() < 30, "{} of 60", broker.accepted());
 }
 
-/// Its CONNECT would close the session that it has elsewhere by now.
+/// Its CONNECT would close the session that it has elsewhere by now. A client that has published has not given up.
 #[tokio::test]
 async fn a_client_that_gave_up_at_the_connection_limit_reaches_no_broker() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await;
@@ -72,7 +72,9 @@ async fn a_client_that_gave_up_at_the_connection_limit_reaches_no_broker() {
     let connect = |id: &str| Connect::new(Version::V311, id);
     let first = Client::connect(&rig.plain(), &connect("first")).await.unwrap();
     let mut waiting = Vec::new();
-    for id in ["gone-silently", "gone-politely", "gone-after-more", "half-closed", "patient"] {
+    for id in
+        ["gone-silently", "gone-politely", "gone-after-more", "sensor", "half-closed", "patient"]
+    {
         let mut stream = rig.plain().open().await.unwrap();
         stream.write_all(&connect(id).bytes()).await.unwrap();
         if id == "half-closed" {
@@ -81,9 +83,10 @@ async fn a_client_that_gave_up_at_the_connection_limit_reaches_no_broker() {
         waiting.push(stream);
     }
     tokio::time::sleep(Duration::from_millis(300)).await;
-    let stay = waiting.split_off(3);
+    let stay = waiting.split_off(4);
     waiting[1].write_all(DISCONNECT).await.unwrap();
     waiting[2].write_all(&subscribe(Version::V311, 1, "t", 0)).await.unwrap();
+    waiting[3].write_all(&publish(Version::V311, "reading", b"7", 0, 0)).await.unwrap();
     drop(waiting);
     // Waits until the kernel has delivered the FINs.
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -99,9 +102,12 @@ async fn a_client_that_gave_up_at_the_connection_limit_reaches_no_broker() {
     }
     served.join_all().await;
     rig.wait_closed("mqtt", "client_gone", 3.0).await;
-    let received: Vec<u8> = (0..broker.accepted()).flat_map(|one| broker.received(one)).collect();
-    let received = String::from_utf8_lossy(&received);
-    assert!(!received.contains("gone"), "{received:?}");
+    let received = || {
+        let all: Vec<u8> = (0..broker.accepted()).flat_map(|one| broker.received(one)).collect();
+        String::from_utf8_lossy(&all).into_owned()
+    };
+    wait::until("the sensor's message", || received().contains("reading")).await;
+    assert!(!received().contains("gone"), "{:?}", received());
 }
 
 #[tokio::test]

@@ -342,9 +342,9 @@ fn tls_termination(
     let read = |table: &ConfigTable<'_>| {
         let timeout = table.key(
             "handshake_timeout",
-            duration(ms(100)..=s(5 * MINUTE)).option("\"15s\""),
-            "Time from accept to the end of the TLS handshake, without the time that the client waits for tidegate. Default: 15s, \
-             because small devices compute for several seconds, or preface_timeout if that is set and is not 10s.",
+            duration(ms(100)..=s(5 * MINUTE)).option("\"30s\""),
+            "Time from accept to the end of the TLS handshake, without the time that the client waits for tidegate. Default: 30s, \
+             because small devices and modems take many seconds, or preface_timeout if that is set and is not 10s.",
         );
         relay.handshake_timeout = timeout.unwrap_or(relay.handshake_timeout);
         table.show_default("handshake_timeout", format_duration(relay.handshake_timeout));
@@ -511,8 +511,8 @@ fn dead_peers(table: &ConfigTable<'_>, default: relay::Settings) -> relay::Setti
             "slow_timeout",
             duration_or_zero(s(1)..=s(HOUR)).or_implied(default.slow_timeout, "\"30s\""),
             "A connection is closed (\"slow_consumer\") if one side has read none of the data that waits for it for this long, even if it \
-             sends data itself. 0s: never. Default: 30s, but a client that pings within its keep-alive stays until limits.memory is \
-             reached. If you set it, such clients are closed, too, and that includes clients that only read slowly or sleep.",
+             sends data itself. 0s: never. By default it is 30s, and only applies to a client whose keep-alive has also run out, or when \
+             limits.memory is reached. If you set it, it also closes clients that read slowly or sleep, and those of a broker that reads nothing.",
         ),
         is_slow_timeout_set: table.has("slow_timeout"),
         idle_timeout: table.key(

@@ -89,7 +89,7 @@ impl Relay {
         self.is_too_slow(admitted).then(|| CloseReason::SlowConsumer.into())
     }
 
-    /// Whether a side has read nothing for `slow_timeout`, and the keep-alive does not protect the connection.
+    /// Whether a side has read nothing for `slow_timeout`, and that is a reason to close.
     fn is_too_slow(&self, admitted: Option<&impl Admission>) -> bool {
         let settings = &self.guard.context.settings;
         let is_unread = self.is_paused() && self.client.unsent() + self.broker.unsent() == 0;
@@ -100,8 +100,11 @@ impl Relay {
             return false;
         }
         let is_memory_short = admitted.is_some_and(Admission::is_memory_short);
-        silence_while_slow(settings, self.mqtt_keep_alive_s(), is_memory_short)
-            .is_none_or(|silence| self.guard.is_idle_for(silence))
+        // The pings of a client wait behind the data that its broker does not read, so its silence says nothing.
+        let is_broker_slow = self.broker.unsent() > 0 && self.client.unsent() == 0;
+        let keep_alive_s = if is_broker_slow { Some(0) } else { self.mqtt_keep_alive_s() };
+        silence_while_slow(settings, keep_alive_s, is_memory_short)
+            .is_some_and(|silence| silence.is_zero() || self.guard.is_idle_for(silence))
     }
 
     /// The broker's Server Keep Alive, or else the client's. `None` on a `tcp` listener.
@@ -115,7 +118,8 @@ fn silence_despite_probes(settings: &Settings, keep_alive_s: Option<u16>) -> Opt
     idle::allowed_silence(settings, keep_alive_s).filter(|_| !settings.is_tcp_keepalive_set)
 }
 
-/// How long a slow connection may forward nothing in either direction. `None`: `slow_timeout` alone decides.
+/// How long a slow connection may forward nothing in either direction. `None`: without a keep-alive there is no limit, as behind a
+/// plain proxy.
 ///
 /// A slow reader's kernel can take minutes to report room, and only its pings show that it is alive. But its buffers are not worth
 /// refusing new clients for.
@@ -124,8 +128,10 @@ fn silence_while_slow(
     keep_alive_s: Option<u16>,
     is_memory_short: bool,
 ) -> Option<Duration> {
+    if settings.is_slow_timeout_set || is_memory_short {
+        return Some(Duration::ZERO);
+    }
     idle::allowed_silence(settings, keep_alive_s)
-        .filter(|_| !settings.is_slow_timeout_set && !is_memory_short)
 }
 
 #[cfg(test)]
@@ -136,7 +142,7 @@ mod tests {
     fn a_key_that_is_set_overrides_the_keep_alive_only_for_its_own_timeout() {
         let limit = Some(Duration::from_secs(100));
         let slow = Settings { is_slow_timeout_set: true, ..Settings::default() };
-        assert_eq!(silence_while_slow(&slow, Some(60), false), None);
+        assert_eq!(silence_while_slow(&slow, Some(60), false), Some(Duration::ZERO));
         assert_eq!(silence_despite_probes(&slow, Some(60)), limit);
         let probes = Settings { is_tcp_keepalive_set: true, ..Settings::default() };
         assert_eq!(silence_while_slow(&probes, Some(60), false), limit);
@@ -145,9 +151,11 @@ mod tests {
 
     #[test]
     fn the_keep_alive_protects_no_slow_connection_while_memory_is_short() {
-        for keep_alive_s in [Some(60), None] {
-            assert!(silence_while_slow(&Settings::default(), keep_alive_s, false).is_some());
-            assert_eq!(silence_while_slow(&Settings::default(), keep_alive_s, true), None);
+        for keep_alive_s in [Some(60), Some(0), None] {
+            let silence =
+                |is_short| silence_while_slow(&Settings::default(), keep_alive_s, is_short);
+            assert_ne!(silence(false), Some(Duration::ZERO));
+            assert_eq!(silence(true), Some(Duration::ZERO));
         }
     }
 }

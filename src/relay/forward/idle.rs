@@ -114,8 +114,7 @@ pub(crate) fn mqtt(
     server_keep_alive_s: Option<u16>,
 ) -> IdleTimeouts {
     let limit = keep_alive_limit(settings, server_keep_alive_s.unwrap_or(client_keep_alive_s));
-    // Without TCP keepalive, time is the only criterion.
-    if settings.idle == IdleRule::Strict || settings.tcp_keepalive.is_zero() {
+    if is_closed_by_time(settings) {
         let timeout = limit.or_else(|| idle_timeout(settings));
         return IdleTimeouts { patience: timeout, ask_after: probe_after(settings, timeout) };
     }
@@ -124,6 +123,9 @@ pub(crate) fn mqtt(
 
 /// The rule for an MQTT connection whose CONNACK comes after enhanced authentication, so that the broker's keep-alive is unknown.
 pub(crate) fn authenticating(settings: &Settings, client_keep_alive_s: u16) -> IdleTimeouts {
+    if !is_closed_by_time(settings) {
+        return mqtt(settings, client_keep_alive_s, None);
+    }
     let limit = keep_alive_limit(settings, client_keep_alive_s).unwrap_or_default();
     let timeout = idle_timeout(settings).map(|timeout| timeout.max(limit));
     IdleTimeouts { patience: timeout, ask_after: probe_after(settings, timeout) }
@@ -142,6 +144,11 @@ pub(crate) fn allowed_silence(settings: &Settings, keep_alive_s: Option<u16>) ->
     let limit = keep_alive_limit(settings, keep_alive_s.unwrap_or(u16::MAX))?;
     let timeout = idle_timeout(settings).filter(|_| keep_alive_s.is_none());
     Some(timeout.map_or(limit, |timeout| timeout.min(limit)))
+}
+
+/// Without TCP keepalive, time is the only criterion.
+fn is_closed_by_time(settings: &Settings) -> bool {
+    settings.idle == IdleRule::Strict || settings.tcp_keepalive.is_zero()
 }
 
 /// MQTT 5.0 §3.1.2.10: zero turns the keep-alive off.
@@ -253,11 +260,12 @@ mod tests {
 
     #[test]
     fn after_enhanced_authentication_the_idle_timeout_ends_no_keep_alive_early() {
-        let default = Settings::default();
+        let strict = Settings { idle: IdleRule::Strict, ..Settings::default() };
         for (keep_alive_s, expected_s) in [(0, 7200), (60, 7200), (14400, 21610)] {
-            assert_eq!(authenticating(&default, keep_alive_s).patience, Some(seconds(expected_s)));
+            assert_eq!(authenticating(&strict, keep_alive_s).patience, Some(seconds(expected_s)));
+            assert_eq!(authenticating(&Settings::default(), keep_alive_s).patience, None);
         }
-        let never = Settings { idle_timeout: Duration::ZERO, ..default };
+        let never = Settings { idle_timeout: Duration::ZERO, ..strict };
         assert_eq!(authenticating(&never, 60).patience, None);
     }
 

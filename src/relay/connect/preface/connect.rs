@@ -15,6 +15,9 @@ use tidegate_wire::mqtt::{
 use tidegate_wire::proxy_protocol::Tlvs;
 use tokio::time::Instant;
 
+/// The packet type, in the upper half of the first byte.
+const PUBLISH: u8 = 3;
+
 pub(super) async fn read(
     client: &mut PendingClient,
     guard: &mut ConnectionGuard,
@@ -31,8 +34,10 @@ pub(super) async fn read(
             match decode_connect(&bytes, guard.context.settings.preface_bytes_max) {
                 Ok(Decoded::Complete { value, consumed }) => {
                     // The client may be connected elsewhere by now. If its CONNECT reached a broker, that would close the newer session and
-                    // publish its will.
-                    if client.stream.closed_in_backlog(accepted) {
+                    // publish its will. But a sensor may have sent its message behind the CONNECT, and that would be lost.
+                    let has_published =
+                        bytes.get(consumed).is_some_and(|next| next >> 4 == PUBLISH);
+                    if !has_published && client.stream.closed_in_backlog(accepted) {
                         record_connect(guard, &value);
                         return Err(closed_in_backlog().into());
                     }
