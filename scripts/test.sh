@@ -203,6 +203,13 @@ run_imports() {
     ./scripts/testbed.sh imports 1-6
 }
 
+run_chains() {
+    binaries
+    local released
+    released=${RELEASED:-$(./scripts/build-released.sh)}
+    RELEASED=$released ./scripts/testbed.sh chains
+}
+
 run_deb() {
     binaries
     local package=(--binary "$TIDEGATE")
@@ -308,7 +315,11 @@ second_gate() {
     for job in "${!job_pids[@]}"; do wait_job "$job"; done
     binaries
     sections deploy release syscalls instructions
-    if [ "${TEST_ACCEPTANCE-}" != no ]; then sections "$1" guide page imports; else skip "acceptance, guide, page, imports" "TEST_ACCEPTANCE=no"; fi
+    if [ "${TEST_ACCEPTANCE-}" != no ]; then
+        sections "$1" guide page imports chains
+    else
+        skip "acceptance, guide, page, imports, chains" "TEST_ACCEPTANCE=no"
+    fi
     sections deb
     skip_unavoidably "the acceptance tests at full size" "they run on request: scripts/testbed.sh acceptance"
     skip_unavoidably "the simulations of large tiers" "they run on request: scripts/sim.sh"

@@ -52,6 +52,19 @@ command_busy() {
     exec python3 -m testbed.busy "$@"
 }
 
+# Sends good and bad chains of client certificates to HAProxy and to tidegate, and compares who gets in.
+#
+#   testbed.sh chains [--print]                            the named chains, with one deviation each, and the seeds 1-300
+#   testbed.sh chains [SEED | FIRST-LAST]... [--print]     only these seeds; each combines several deviations
+#
+# --print shows each chain, with the cause that each server states for a refusal.
+# RELEASED is the binary of an earlier release: no chain that it and HAProxy serve may be lost, except on purpose.
+# Exits with 0 if all differences are among those in testbed/chains/differences.py, with 1 if one is not, and with 2 if there is no result.
+command_chains() {
+    # The machine's settings of OpenSSL must decide nothing, for HAProxy or for the clients.
+    OPENSSL_CONF=/dev/null launch chains "$@"
+}
+
 # Plays failures against three instances and three brokers in containers.
 #
 #   testbed.sh cluster [--binary FILE] [--keep] [--list | SCENARIO...]

@@ -1,0 +1,119 @@
+"""Certificates, and who has which of them, as data. Nothing is signed here."""
+
+import enum
+import ssl
+from dataclasses import dataclass, replace
+from typing import Self
+
+from . import der
+from .extensions import Extension, Id, basic_constraints, extended_key_usage, key_usage
+
+# The first and the last year. They are far from today, so that no result depends on the clock.
+VALID, EXPIRED, NOT_YET_VALID = (2020, 2099), (2020, 2021), (2098, 2099)
+
+
+@dataclass(frozen=True)
+class Key:
+    """Equal keys are made once, for all chains."""
+
+    owner: str
+    kind: str = "P-256"
+
+
+class AuthorityId(enum.Enum):
+    """What the authorityKeyIdentifier has."""
+
+    ABSENT = enum.auto()
+    KEY = enum.auto()
+    KEY_AND_SERIAL = enum.auto()
+    WRONG_KEY = enum.auto()
+    WRONG_SERIAL = enum.auto()
+    WRONG_ISSUER = enum.auto()
+
+
+@dataclass(eq=False)
+class Certificate:
+    subject: str
+    key: Key
+    # Without the two key identifiers. Version 1 has none at all.
+    extensions: list[Extension]
+    # None: it is self-signed.
+    issuer: "Certificate | None" = None
+    version: int = 3
+    serial: int = 1
+    years: tuple[int, int] = VALID
+    has_key_id: bool = True
+    authority_id: AuthorityId = AuthorityId.KEY
+    # How it is signed. The salt is that of RSA-PSS, in bytes.
+    hash: str = "sha256"
+    salt: int | None = None
+    has_wrong_signature: bool = False
+    # How it writes the name of its issuer.
+    issuer_string_tag: int = der.UTF8_STRING
+    has_issuer_in_capitals: bool = False
+
+    @property
+    def signer(self) -> "Certificate":
+        return self.issuer or self
+
+    def extension(self, wanted: Id) -> Extension | None:
+        return next((each for each in self.extensions if each.id == wanted and self.version == 3), None)
+
+    def put(self, *extensions: Extension) -> None:
+        """Adds extensions, in place of those with the same id."""
+        self.drop(*(extension.id for extension in extensions))
+        self.extensions += extensions
+
+    def drop(self, *ids: Id) -> None:
+        self.extensions = [extension for extension in self.extensions if extension.id not in ids]
+
+    def twin(self, **changes: object) -> Self:
+        """Returns another certificate, by default with the same name and key."""
+        return replace(self, **{"extensions": list(self.extensions), "serial": self.serial + 100, **changes})
+
+
+@dataclass(eq=False)
+class Chain:
+    device: Certificate
+    # The contents of client_ca.
+    listed: list[Certificate]
+    # What the client sends after its own certificate.
+    sent: list[Certificate]
+    # None: the listener has no revocation lists. Otherwise each CA of the path has one, because OpenSSL demands that.
+    revoked: list[Certificate] | None = None
+    tls: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3
+    name: str = ""
+
+    @property
+    def path(self) -> list[Certificate]:
+        """The device, its issuer, and so on up to the root."""
+        path = [self.device]
+        while path[-1].issuer:
+            path.append(path[-1].issuer)
+        return path
+
+    @property
+    def root(self) -> Certificate:
+        return self.path[-1]
+
+    @property
+    def intermediates(self) -> list[Certificate]:
+        return self.path[1:-1]
+
+
+def authority(name: str, issuer: Certificate | None = None, serial: int = 1) -> Certificate:
+    extensions = [basic_constraints(True), key_usage("keyCertSign", "cRLSign")]
+    return Certificate(f"O=Example/CN={name}", Key(name), extensions, issuer, serial=serial)
+
+
+def device(name: str, issuer: Certificate | None = None, serial: int = 10) -> Certificate:
+    extensions = [basic_constraints(False), extended_key_usage("clientAuth")]
+    return Certificate(f"O=Example/CN={name}", Key(name), extensions, issuer, serial=serial)
+
+
+def ordinary(intermediates: int) -> Chain:
+    """The root is in client_ca, and the device sends the intermediates."""
+    authorities = [authority("Root")]
+    for number in range(1, intermediates + 1):
+        authorities.insert(0, authority(f"Intermediate {number}", authorities[0], serial=1 + number))
+    return Chain(device("meter", authorities[0]), listed=authorities[-1:], sent=authorities[:-1])

@@ -1,0 +1,142 @@
+"""The known differences from HAProxy. The manual has to name each of them."""
+
+import hashlib
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from .chain import AuthorityId, Certificate, Chain
+from .extensions import Id, basic_constraints, netscape_type
+
+DOCS = Path(__file__).parents[3] / "docs"
+UNSUPPORTED_CURVES = ("P-224", "secp256k1", "brainpoolP256r1", "Ed448")
+
+
+@dataclass(frozen=True)
+class Difference:
+    page: str
+    # The words on that page.
+    phrase: str
+
+    def is_in_manual(self) -> bool:
+        return self.phrase in " ".join((DOCS / self.page).read_text().split())
+
+
+@dataclass(frozen=True)
+class Tolerance(Difference):
+    """Only tidegate serves the chain. OpenSSL has to accept it after the repair, so that a second fault cannot hide behind this one."""
+
+    repair: Callable[[Chain], None]
+
+
+@dataclass(frozen=True)
+class Limit(Difference):
+    """Only HAProxy serves the chain."""
+
+    applies: Callable[[Chain], bool]
+    # An earlier release has served such chains, and this one refuses them on purpose.
+    is_new: bool = False
+
+
+def _has_unusual_signature(certificate: Certificate) -> bool:
+    return certificate.hash == "sha224" or certificate.salt not in (None, hashlib.new(certificate.hash).digest_size)
+
+
+def _has_bad_signature(certificate: Certificate) -> bool:
+    return certificate.has_wrong_signature or certificate.hash == "sha1"
+
+
+def _unlist_unverifiable_issuers(chain: Chain) -> None:
+    for position, certificate in enumerate(chain.intermediates, 1):
+        has_usable_key = certificate.signer.key.kind not in (*UNSUPPORTED_CURVES, "RSA-1024", "RSA-PSS-2048")
+        is_verifiable = has_usable_key and not _has_bad_signature(certificate) and not _has_unusual_signature(certificate)
+        if certificate in chain.listed and not is_verifiable:
+            chain.listed = [each for each in chain.listed if each not in chain.path[position + 1 :]]
+
+
+def _match_key_identifiers(chain: Chain) -> None:
+    for certificate in chain.path:
+        certificate.has_key_id, certificate.authority_id = True, AuthorityId.KEY
+
+
+def _rename_device(chain: Chain) -> None:
+    if chain.device.issuer and chain.device.subject == chain.device.issuer.subject:
+        chain.device.subject += "/OU=Device"
+
+
+def _drop_unused_extensions(chain: Chain) -> None:
+    for certificate in chain.path:
+        certificate.extensions = [
+            each for each in certificate.extensions if each.is_critical or each.id not in (Id.PROXY, Id.SUBJECT_KEY_ID)
+        ]
+
+
+def _pardon_root(chain: Chain) -> None:
+    if chain.revoked and chain.root is not chain.device:
+        chain.revoked = [each for each in chain.revoked if each is not chain.root]
+
+
+def _drop_lists_without_effect(chain: Chain) -> None:
+    if not any(each in chain.path for each in chain.revoked or []):
+        chain.revoked = None
+
+
+def _in_path(is_unusual: Callable[[Certificate], bool]) -> Callable[[Chain], bool]:
+    return lambda chain: any(map(is_unusual, chain.path))
+
+
+def _below_root(is_unusual: Callable[[Certificate], bool]) -> Callable[[Chain], bool]:
+    return lambda chain: any(map(is_unusual, chain.path[:-1] or chain.path))
+
+
+def _is_marked_as_ca(chain: Chain) -> bool:
+    constraints = chain.device.extension(Id.BASIC_CONSTRAINTS)
+    return constraints is not None and constraints.value == basic_constraints(True).value
+
+
+def _has_critical_policy_rule(certificate: Certificate) -> bool:
+    """OpenSSL knows these, and ignores them unless a program asks for policies. HAProxy does not ask."""
+    extensions = map(certificate.extension, (Id.POLICY_CONSTRAINTS, Id.POLICY_MAPPINGS, Id.INHIBIT_ANY_POLICY))
+    return any(extension and extension.is_critical for extension in extensions)
+
+
+def _has_intermediate_of_other_type(chain: Chain) -> bool:
+    types = [each.extension(Id.NETSCAPE_TYPE) for each in chain.intermediates]
+    return any(each and each.is_critical and each.value != netscape_type("sslCA").value for each in types)
+
+
+def _has_bad_self_signature(chain: Chain) -> bool:
+    return chain.device.issuer is None and _has_bad_signature(chain.device)
+
+
+def _has_root_without_ca_flag(chain: Chain) -> bool:
+    return chain.root is not chain.device and chain.root.version == 3 and chain.root.extension(Id.BASIC_CONSTRAINTS) is None
+
+
+# These two need no repair. verdict.py asks OpenSSL in another way for them.
+PARTIAL_CHAIN = Difference("certificates.md", "has an intermediate without its root")
+OTHER_PATH = Difference("certificates.md", "One valid path is enough")
+
+TOLERANCES = (
+    Tolerance("certificates.md", "the key identifiers in its chain do not match", _match_key_identifiers),
+    Tolerance("certificates.md", "has the same name as its CA", _rename_device),
+    Tolerance("certificates.md", "an extension that tidegate does not use", _drop_unused_extensions),
+    Tolerance("certificates.md", "revokes the root's own serial number", _pardon_root),
+    Tolerance("certificates.md", "has no revocation list, or has signed its list without `cRLSign`", _drop_lists_without_effect),
+    Tolerance("certificates.md", "without a signature of that root which tidegate can verify", _unlist_unverifiable_issuers),
+)
+
+LIMITS = (
+    Limit("why.md", "is marked as a CA", _is_marked_as_ca),
+    Limit("why.md", "an unknown critical extension", _below_root(_has_critical_policy_rule)),
+    Limit("certificates.md", "an `nsCertType` that allows TLS clients", _has_intermediate_of_other_type),
+    Limit("why.md", "an RSA-PSS key", _in_path(lambda each: each.key.kind.startswith("RSA-PSS"))),
+    Limit("why.md", "another curve than P-256, P-384, P-521 and Ed25519", _in_path(lambda each: each.key.kind in UNSUPPORTED_CURVES)),
+    Limit("why.md", "SHA-224 or an unusual RSA-PSS salt", _below_root(_has_unusual_signature)),
+    Limit("why.md", "a certificate of X.509 v2", _below_root(lambda each: each.version == 2)),
+    Limit("why.md", "a date before 1970", _below_root(lambda each: each.years[0] < 1970)),
+    Limit("why.md", "a listed device's own signature is invalid or made with SHA-1", _has_bad_self_signature),
+    Limit("why.md", "is of X.509 v3 and lacks `CA:TRUE`", _has_root_without_ca_flag, is_new=True),
+)
+
+DIFFERENCES = (PARTIAL_CHAIN, OTHER_PATH, *TOLERANCES, *LIMITS)

@@ -1,0 +1,82 @@
+"""The chains of a run: the named ones, with one deviation each, and combinations that are made from a seed."""
+
+import itertools
+import random
+import ssl
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from functools import partial
+
+from . import arrangements, deviations
+from .arrangements import Arrangement, self_signed, shared
+from .chain import Chain, ordinary
+from .deviations import Role
+
+
+@dataclass(frozen=True)
+class Place:
+    name: str
+    arrangement: Arrangement
+    # In the path, where the device is 0.
+    position: int
+    is_rare: bool = False
+
+
+PLACES = (
+    Place("device", partial(ordinary, 0), 0),
+    Place("intermediate", partial(ordinary, 1), 1),
+    Place("root", partial(ordinary, 1), 2),
+    Place("listed self-signed device", self_signed, 0, is_rare=True),
+    Place("device that is listed alone", partial(shared, 0, "0", ""), 0, is_rare=True),
+    Place("intermediate that is listed too", partial(shared, 1, "12", "1"), 1, is_rare=True),
+    Place("intermediate that is listed alone", partial(shared, 1, "1", ""), 1, is_rare=True),
+    Place("root without intermediates", partial(ordinary, 0), 1, is_rare=True),
+    Place("root above a listed intermediate", partial(shared, 1, "12", ""), 2, is_rare=True),
+)
+
+
+def named() -> Iterator[Chain]:
+    for group in arrangements.GROUPS:
+        for name, arrangement in group.items():
+            yield replace(arrangement(), name=name)
+    for name, arrangement in arrangements.SHARINGS.items():
+        yield _with_tls_1_2(replace(arrangement(), name=name))
+    for deviation, place in itertools.product(itertools.chain(*deviations.GROUPS), PLACES):
+        if _role(place.position) in deviation.role and (deviation.is_everywhere or not place.is_rare):
+            chain = replace(place.arrangement(), name=f"{place.name}: {deviation.name}")
+            deviation.apply(chain, chain.path[place.position])
+            yield chain
+            if deviation.affects_handshake and place.position == 0:
+                yield _with_tls_1_2(chain)
+
+
+def controls() -> list[Chain]:
+    """Returns a good chain and a bad one, which show that the servers work even if the seeds are few."""
+    return [replace(ordinary(1), name="control: an ordinary chain"), replace(shared(1, "2", ""), name="control: no intermediate is sent")]
+
+
+def generate(seed: int) -> Chain:
+    dice = random.Random(seed)
+    # Half of the chains are related in an ordinary way.
+    group = arrangements.SHARINGS if dice.random() < 0.5 else dice.choice(arrangements.GROUPS)
+    name, arrangement = dice.choice(list(group.items()))
+    chain = arrangement()
+    parts = [f"seed {seed}: {name}"]
+    for _ in range(dice.choice((1, 2, 2, 3))):
+        position = dice.randrange(len(chain.path))
+        deviation = dice.choice([each for each in dice.choice(deviations.GROUPS) if _role(position) in each.role])
+        deviation.apply(chain, chain.path[position])
+        parts.append(f"at {position}: {deviation.name}")
+    if len(chain.sent) > 1 and dice.random() < 0.25:
+        dice.shuffle(chain.sent)
+        parts.append("sent in another order")
+    chain.name = "; ".join(parts)
+    return _with_tls_1_2(chain) if dice.random() < 0.5 else chain
+
+
+def _with_tls_1_2(chain: Chain) -> Chain:
+    return replace(chain, name=f"{chain.name}; TLS 1.2", tls=ssl.TLSVersion.TLSv1_2)
+
+
+def _role(position: int) -> Role:
+    return Role.CA if position else Role.DEVICE
