@@ -34,6 +34,19 @@ pub(super) fn values(mut der: &[u8]) -> Option<Vec<&[u8]>> {
     Some(values)
 }
 
+/// Splits values that all have this tag and the shortest header. `None`: one has not. Other readers accept other headers, too, so a check
+/// that compares bytes must refuse those.
+pub(super) fn strict_values(tag: u8, der: &[u8]) -> Option<Vec<&[u8]>> {
+    values(der)?.into_iter().map(|value| strict(tag, value)).collect()
+}
+
+/// The contents of one such value.
+pub(super) fn strict(tag: u8, der: &[u8]) -> Option<&[u8]> {
+    let mut shortest = Vec::with_capacity(der.len());
+    write(tag, contents(der), &mut shortest);
+    (shortest == der).then(|| contents(der))
+}
+
 /// Appends a value with its header.
 pub(super) fn write(tag: u8, contents: &[u8], to: &mut Vec<u8>) {
     to.push(tag);

@@ -6,7 +6,7 @@ use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::state::TlsError;
 
 /// Errors of certificates, by the name in the error.
-const EXPLANATIONS: [(&str, &str); 7] = [
+const EXPLANATIONS: [(&str, &str); 8] = [
     (
         "CaUsedAsEndEntity",
         "the client's certificate is a CA certificate (basicConstraints CA:TRUE); sign one without that",
@@ -24,6 +24,10 @@ const EXPLANATIONS: [(&str, &str); 7] = [
         "UnsupportedSignatureAlgorithm",
         "a certificate of the client is signed in an unsupported way, such as with SHA-1 or SHA-224, with a key other than RSA, P-256, \
          P-384, P-521 or Ed25519, or with RSA-PSS and a salt that is not as long as the hash; sign it again, or let the brokers verify it with tls = \"passthrough\"",
+    ),
+    (
+        "BadSignature",
+        "a signature of the client or in its chain is invalid, or was made with an unsupported key, such as RSA with fewer than 2048 bits",
     ),
     (
         "BadEncoding",

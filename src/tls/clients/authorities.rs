@@ -86,7 +86,10 @@ pub(super) fn with_issuers(
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Vec<ListedCertificate> {
     let listed = all.iter().map(|facts| {
-        let issuers = (0..all.len()).filter(|at| has_signed(all[*at], facts, algorithms));
+        // No path goes on above a device or a root. Hundreds of them may have one name, and each pair would cost a verification.
+        let is_last = facts.may_sign().is_err() || is_signed_by(facts, facts, algorithms);
+        let issuers =
+            (0..all.len()).filter(|at| !is_last && has_signed(all[*at], facts, algorithms));
         ListedCertificate { facts: (*facts).clone(), issuers: issuers.collect() }
     });
     listed.collect()
@@ -98,8 +101,15 @@ fn has_signed(
     facts: &CertificateFacts,
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> bool {
+    issuer.public_key != facts.public_key && is_signed_by(facts, issuer, algorithms)
+}
+
+fn is_signed_by(
+    facts: &CertificateFacts,
+    issuer: &CertificateFacts,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> bool {
     issuer.subject == facts.issuer
-        && issuer.public_key != facts.public_key
         && SignedData::read(&facts.der)
             .is_some_and(|signed| signed.is_by(&issuer.public_key, algorithms))
 }
@@ -143,13 +153,17 @@ fn authorities(pem: &PemFile, file: &mut FileReport<'_>) -> Option<Vec<Certifica
     all_good.then_some(authorities)
 }
 
-/// Names a certificate that signs for no client. That is intended if it is a device's own.
+/// Names a certificate that signs for no client, which is intended for a device's own, or that signs without being marked as a CA.
 fn report_limit(facts: &CertificateFacts, all: &[CertificateFacts], file: &mut FileReport<'_>) {
     let profile = Profile::read(&facts.der).ok_or(Fault::Malformed);
+    let name = &facts.name;
     let Err(fault) = profile.and_then(|profile| check_authority(&profile)) else {
+        if facts.is_before_v3 {
+            let message = "is self-signed and of X.509 v1, so it counts as a CA: its key can sign for any name";
+            file.note_at(facts.line, format_args!("{name} {message}"));
+        }
         return;
     };
-    let name = &facts.name;
     let line = Some(facts.line);
     let Fault::NotACa(why) = fault else {
         return file.warning(line, format_args!("{name} {fault}"));

@@ -2,9 +2,10 @@
 //!
 //! webpki only compares host names and IP addresses in `subjectAltName`. It would refuse every client of a CA that is limited to a directory
 //! name, a mail domain or a URI, and would not look at the common name, which is what brokers get as the client's identity.
+//!
+//! A name that is not in strict DER is refused. The code that reads a client's identity would understand it, so it must not pass as unknown.
 
-use crate::tls::der;
-use crate::tls::distinguished_name::canonical;
+use crate::tls::der::{self, SEQUENCE, SET, UTF8_STRING};
 use crate::tls::profile::Profile;
 use tidegate_wire::tls::common_name::string;
 use x509_parser::asn1_rs::{Any, FromDer as _};
@@ -13,16 +14,22 @@ const PERMITTED: u8 = 0xa0;
 const EXCLUDED: u8 = 0xa1;
 
 // The tags of `GeneralName`.
+const OTHER_NAME: u8 = 0xa0;
 const EMAIL: u8 = 0x81;
 const DNS: u8 = 0x82;
 const DIRECTORY: u8 = 0xa4;
 const URI: u8 = 0x86;
 const IP_ADDRESS: u8 = 0x87;
+/// All of them, also `x400Address`, `ediPartyName` and `registeredID`.
+const KINDS: [u8; 9] = [OTHER_NAME, EMAIL, DNS, 0xa3, DIRECTORY, 0xa5, URI, IP_ADDRESS, 0x88];
+
+const BIT_STRING: u8 = 0x03;
+const OBJECT_IDENTIFIER: u8 = 0x06;
 
 /// 2.5.4.3
-const COMMON_NAME: &[u8] = &[0x06, 3, 0x55, 4, 3];
+const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 /// 1.2.840.113549.1.9.1
-const EMAIL_ADDRESS: &[u8] = &[0x06, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 1];
+const EMAIL_ADDRESS: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 1];
 
 /// Each name is compared with each constraint, and an intermediate can make thousands of both. This many take about a millisecond.
 const COMPARISONS_MAX: usize = 100_000;
@@ -31,18 +38,25 @@ const COMPARISONS_MAX: usize = 100_000;
 #[derive(Debug)]
 pub(super) struct GeneralName {
     kind: u8,
-    /// A directory name is canonical.
+    /// A directory name is as [`comparable`] writes it. Of an `otherName`, only its type is kept.
     value: Vec<u8>,
 }
 
 impl GeneralName {
     fn read(name: &[u8]) -> Option<Self> {
-        let kind = *name.first()?;
+        let kind = *name.first().filter(|kind| KINDS.contains(kind))?;
+        let value = der::strict(kind, name)?;
         let value = match kind {
-            DIRECTORY => canonical(der::contents(der::contents(name))),
-            _ => der::contents(name).to_vec(),
+            DIRECTORY => comparable(&attributes(der::strict(SEQUENCE, value)?)?),
+            OTHER_NAME => der::strict(OBJECT_IDENTIFIER, der::first(value)?.0)?.to_vec(),
+            _ => value.to_vec(),
         };
         Some(Self { kind, value })
+    }
+
+    /// Whether this constraint says anything about the name.
+    fn applies_to(&self, name: &Self) -> bool {
+        self.kind == name.kind && (self.kind != OTHER_NAME || self.value == name.value)
     }
 
     /// Whether it lies within a constraint of its own kind. `None`: that cannot be told.
@@ -60,6 +74,58 @@ impl GeneralName {
     }
 }
 
+/// One part of a directory name, such as `O=Example`.
+struct Attribute<'a> {
+    id: &'a [u8],
+    /// With its header.
+    value: &'a [u8],
+    /// `None` for a unique identifier, which is the only value that is no text.
+    text: Option<String>,
+}
+
+/// The sets of attributes of a directory name, which has no outer header here.
+fn attributes(name: &[u8]) -> Option<Vec<Vec<Attribute<'_>>>> {
+    let sets = der::strict_values(SET, name)?.into_iter();
+    sets.map(|set| der::strict_values(SEQUENCE, set)?.into_iter().map(attribute).collect())
+        .collect()
+}
+
+fn attribute(both: &[u8]) -> Option<Attribute<'_>> {
+    let (id, value) = der::first(both)?;
+    let tag = *value.first()?;
+    der::strict(tag, value)?;
+    let text = if tag == BIT_STRING { None } else { Some(string(&Any::from_der(value).ok()?.1)?) };
+    Some(Attribute { id: der::strict(OBJECT_IDENTIFIER, id)?, value, text })
+}
+
+/// A directory name in which the type of string, extra spaces and the case of ASCII do not matter. Folding all of Unicode, as for finding an
+/// issuer, would let a CA of "Weiss" sign for "Weiß".
+fn comparable(name: &[Vec<Attribute<'_>>]) -> Vec<u8> {
+    let fold = |attribute: &Attribute<'_>| {
+        let mut folded = Vec::new();
+        der::write(OBJECT_IDENTIFIER, attribute.id, &mut folded);
+        match &attribute.text {
+            Some(text) => {
+                let words: Vec<_> = text.split_ascii_whitespace().collect();
+                der::write(
+                    UTF8_STRING,
+                    words.join(" ").to_ascii_lowercase().as_bytes(),
+                    &mut folded,
+                );
+            }
+            None => folded.extend_from_slice(attribute.value),
+        }
+        folded
+    };
+    let mut comparable = Vec::new();
+    for set in name {
+        let mut folded: Vec<_> = set.iter().map(fold).collect();
+        folded.sort();
+        der::write(SET, &folded.concat(), &mut comparable);
+    }
+    comparable
+}
+
 /// All names of a certificate to which constraints apply. `None`: they are malformed.
 ///
 /// A client without a host name in `subjectAltName` may have one as its common name.
@@ -67,25 +133,20 @@ pub(super) fn names_of(certificate: &Profile<'_>, is_client: bool) -> Option<Vec
     let names = certificate.alt_names.iter().map(|name| GeneralName::read(name));
     let mut names = names.collect::<Option<Vec<_>>>()?;
     let has_common_name_as_host = is_client && !names.iter().any(|name| name.kind == DNS);
-    if !certificate.subject.is_empty() {
-        names.push(GeneralName { kind: DIRECTORY, value: canonical(certificate.subject) });
+    let subject = attributes(certificate.subject)?;
+    if !subject.is_empty() {
+        names.push(GeneralName { kind: DIRECTORY, value: comparable(&subject) });
     }
-    for set in der::values(certificate.subject)? {
-        for attribute in der::values(der::contents(set))? {
-            let (id, value) = der::first(der::contents(attribute))?;
-            let kind = match id {
-                EMAIL_ADDRESS => EMAIL,
-                COMMON_NAME if has_common_name_as_host => DNS,
-                _ => continue,
-            };
-            let text = string(&Any::from_der(value).ok()?.1)?;
-            // Programs in C would read another name.
-            if text.contains('\0') {
-                return None;
-            }
-            if kind == EMAIL || looks_like_host_name(&text) {
-                names.push(GeneralName { kind, value: text.into_bytes() });
-            }
+    for attribute in subject.into_iter().flatten() {
+        let kind = match attribute.id {
+            EMAIL_ADDRESS => EMAIL,
+            COMMON_NAME if has_common_name_as_host => DNS,
+            _ => continue,
+        };
+        // Programs in C would read another name.
+        let text = attribute.text.filter(|text| !text.contains('\0'))?;
+        if kind == EMAIL || looks_like_host_name(&text) {
+            names.push(GeneralName { kind, value: text.into_bytes() });
         }
     }
     Some(names)
@@ -102,7 +163,7 @@ pub(super) fn allow(constraints: &[u8], names: &[GeneralName]) -> Option<bool> {
         for name in names {
             let mut is_limited = false;
             let mut is_listed = false;
-            for base in bases.iter().filter(|base| base.kind == name.kind) {
+            for base in bases.iter().filter(|base| base.applies_to(name)) {
                 is_limited = true;
                 is_listed |= name.is_within(&base.value)?;
             }
@@ -188,6 +249,7 @@ fn is_in_network(address: &[u8], network: &[u8]) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::testing::distinguished_name;
 
     #[test]
     fn a_name_lies_within_a_base_by_the_rule_of_its_kind() {
@@ -212,11 +274,39 @@ mod tests {
             (URI, "https://other.test#.example.test", ".example.test", Some(false)),
             (URI, "https://example.test:x@other.test", "example.test", None),
             (URI, "urn:meter:7", "example.test", None),
-            (0xa0, "other", "other", None),
+            (OTHER_NAME, "other", "other", None),
         ] {
             let name = GeneralName { kind, value: name.into() };
             assert_eq!(name.is_within(base.as_bytes()), expected, "{name:?} in {base}");
         }
+    }
+
+    #[test]
+    fn a_name_with_any_other_header_than_that_of_der_is_not_read() {
+        assert!(GeneralName::read(b"\x82\x03a.b").is_some());
+        for name in [&b"\x9f\x02\x03a.b"[..], b"\xa2\x03a.b", b"\x82\x81\x03a.b", b"\x02\x03a.b"] {
+            assert!(GeneralName::read(name).is_none(), "{name:02x?}");
+        }
+        assert!(attributes(b"\x31\x0a\x30\x08\x06\x03\x55\x04\x0a\x0c\x01x").is_some());
+        for name in [
+            &b"\x31\x0b\x30\x09\x06\x81\x03\x55\x04\x0a\x0c\x01x"[..],
+            b"\x31\x0a\x30\x08\x86\x03\x55\x04\x0a\x0c\x01x",
+            b"\x31\x0a\x30\x08\x06\x03\x55\x04\x0a\x8c\x01x",
+            b"\x31\x0c\x30\x0a\x06\x03\x55\x04\x0a\x2c\x03\x0c\x01x",
+            b"\x31\x0c\x30\x0a\x06\x03\x55\x04\x0a\x0c\x01x\x05\x00",
+            b"\x30\x0a\x30\x08\x06\x03\x55\x04\x0a\x0c\x01x",
+        ] {
+            assert!(attributes(name).is_none(), "{name:02x?}");
+        }
+    }
+
+    #[test]
+    fn directory_names_are_equal_apart_from_spaces_and_the_case_of_ascii() {
+        let of = |text: &str| {
+            comparable(&attributes(&distinguished_name(UTF8_STRING, text.as_bytes())).unwrap())
+        };
+        assert_eq!(of(" Weiss  AG"), of("weiss ag"));
+        assert_ne!(of("Weiss"), of("Weiß"));
     }
 
     #[test]

@@ -1,7 +1,10 @@
 //! Chains with valid signatures, and what their certificates allow. HAProxy judges these alike (`scripts/testbed.sh chains`).
 
 use super::tests::Fixture;
-use crate::tls::testing::{params, pem, without_extensions};
+use crate::tls::testing::{edited, params, pem, without_extensions};
+use proptest::collection::vec;
+use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
+use proptest::sample::Index;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::KeyUsagePurpose::{CrlSign, DigitalSignature, KeyCertSign, KeyEncipherment};
 use rcgen::{
@@ -253,4 +256,42 @@ fn a_session_ends_with_the_root_above_its_listed_ca() {
     let ends = &fixture.clients.as_ref().unwrap().trust(None).unwrap().expiry.authorities;
     let end = date_time_ymd(2030, 1, 1).unix_timestamp();
     assert_eq!(ends.values().collect::<Vec<_>>(), [&end, &end]);
+}
+
+proptest! {
+    /// With the CA's key, any bytes in a certificate reach the rules for paths. Without it, no changed certificate gets in.
+    #[test]
+    fn changed_bytes_cause_no_panic_and_need_a_new_signature(
+        of_issuer: bool,
+        changes in vec((any::<Index>(), 1..=u8::MAX), 1..4),
+    ) {
+        let root = Holder::ca("root", None, |own| permit(own, GeneralSubtree::Rfc822Name("example.test".into())));
+        let issuer = Holder::new("issuer", IsCa::Ca(BasicConstraints::Constrained(0)), Some(&root), |own| {
+            permit(own, GeneralSubtree::DirectoryName(of_company("Example")));
+        });
+        let device = Holder::device("meter", Some(&issuer), |own| {
+            meter_of(own, "Example");
+            with_mailbox(own, "meter@example.test");
+        });
+        let fixture = listing(&[&root]);
+        let mut chain = [device.der.clone(), issuer.der.clone()];
+        prop_assert_eq!(fixture.verify(&chain), Ok(()));
+        let (at, signer) = if of_issuer { (1, &root) } else { (0, &issuer) };
+        let original = chain[at].clone();
+        let change = |bytes: &[u8]| {
+            let mut bytes = bytes.to_vec();
+            for (index, bits) in &changes {
+                *index.get_mut(&mut bytes) ^= bits;
+            }
+            bytes
+        };
+        chain[at] = change(&original).into();
+        prop_assert!(chain[at] == original || fixture.verify(&chain).is_err());
+        // The subject, and the extensions.
+        for field in [5, 7] {
+            let edit = |position, bytes: &[u8]| if position == field { change(bytes) } else { bytes.to_vec() };
+            chain[at] = edited(&original, signer.issuer.key(), edit).into();
+            drop(fixture.verify(&chain));
+        }
+    }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Most findings of one kind that are reported for one file.
+/// Most mistakes, and most warnings, that are reported for one file.
 const FINDINGS_MAX: usize = 20;
 
 /// A mistake, warning or note, and its location.
@@ -91,7 +91,7 @@ impl FileReport<'_> {
     /// A note on one section of the file.
     pub(crate) fn note_at(&mut self, line: usize, message: impl fmt::Display) {
         let finding = self.finding(Some(line), message);
-        push(&mut self.report.notes, finding);
+        self.report.notes.push(finding);
     }
 
     fn finding(&self, line: Option<usize>, message: impl fmt::Display) -> TlsFinding {

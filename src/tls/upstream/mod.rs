@@ -241,12 +241,17 @@ fn anchors_in(
     let mut anchors = Vec::new();
     for facts in &known {
         match facts.anchor() {
-            // OpenSSL accepts the second as a root, and refusing it would cut off all brokers.
-            Ok(anchor) if matches!(facts.may_sign(), Ok(()) | Err(NotACa::OnlyByKeyUsage)) => {
-                anchors.push(anchor);
-            }
-            // A broker's own certificate vouches only for itself.
-            Ok(_) => {}
+            Ok(anchor) => match facts.may_sign() {
+                // OpenSSL accepts the second as a root, and refusing it would cut off all brokers.
+                Ok(()) | Err(NotACa::OnlyByKeyUsage) => anchors.push(anchor),
+                Err(why) => {
+                    let name = &facts.name;
+                    file.note_at(
+                        facts.line,
+                        format_args!("{name} vouches only for itself, because {why}"),
+                    );
+                }
+            },
             Err(error) => {
                 let message = format_args!("{} cannot be a CA: {error}", facts.name);
                 return file.mistake(Some(facts.line), message);
