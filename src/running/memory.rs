@@ -30,6 +30,10 @@ const RESUME_BELOW: f64 = 0.95;
 /// Their buffers are left out: the kernel limits them to a tenth of the host's memory (`tcp_mem`).
 const KERNEL_BYTES_PER_CONNECTION: u64 = 8000;
 
+/// The inodes and directory entries of a connection's two sockets. The kernel lists them as reclaimable, but cannot drop them while the
+/// sockets are open. They are a quarter of an idle connection, so without them the limit of the cgroup would come before ours.
+const PINNED_SLAB_BYTES_PER_CONNECTION: u64 = 2048;
+
 /// The share of a limit that replaces a size that the limit would never let the process reach.
 const PERCENT_INSTEAD_OF_SIZE: u8 = 80;
 
@@ -81,10 +85,12 @@ impl Memory {
     ) -> Duration {
         let source = (configured != MemoryMax::Any).then(|| MemorySource::find(&read));
         let max = source.as_ref().and_then(|source| source.max(configured));
-        // Operators have chosen their sizes for the process alone.
-        let is_share = matches!(configured, MemoryMax::Percent(_));
-        let connections = if is_share { connection_limit.taken() as u64 } else { 0 };
-        let used = max.and(source).and_then(|source| source.used(connections, &read));
+        let used = max.and(source).and_then(|source| {
+            // Without a cgroup, operators have chosen their sizes for the process alone.
+            let has_sockets =
+                source.cgroup.is_some() || matches!(configured, MemoryMax::Percent(_));
+            source.used(if has_sockets { connection_limit.taken() as u64 } else { 0 }, &read)
+        });
         self.max.store(max.unwrap_or(0), Relaxed);
         let (Some(max), Some(used)) = (max, used) else {
             connection_limit.set_memory_short(false);
@@ -117,7 +123,7 @@ struct CgroupFiles {
     root: &'static str,
     limits: &'static [&'static str],
     used: &'static str,
-    /// The keys in `memory.stat` of the caches that the kernel reclaims before it kills a process. `file` and `cache` would include tmpfs,
+    /// The keys in `memory.stat` of the file cache, which the kernel reclaims before it kills a process. `file` and `cache` would include tmpfs,
     /// which it cannot drop.
     reclaimable: &'static [&'static str],
 }
@@ -127,7 +133,7 @@ const V2: CgroupFiles = CgroupFiles {
     // Above `memory.high` the kernel throttles processes until they hardly run.
     limits: &["memory.max", "memory.high"],
     used: "memory.current",
-    reclaimable: &["active_file ", "inactive_file ", "slab_reclaimable "],
+    reclaimable: &["active_file ", "inactive_file "],
 };
 
 const V1: CgroupFiles = CgroupFiles {
@@ -205,7 +211,10 @@ impl MemorySource {
         let used: u64 = read(&folder.join(files.used))?.trim().parse().ok()?;
         let all = read(&folder.join("memory.stat")).unwrap_or_default();
         let caches = files.reclaimable.iter().filter_map(|key| statistic(&all, key));
-        Some(caches.fold(used, u64::saturating_sub))
+        // Only cgroup v2 reports it.
+        let slab = statistic(&all, "slab_reclaimable ").unwrap_or(0);
+        let free_slab = slab.saturating_sub(connections * PINNED_SLAB_BYTES_PER_CONNECTION);
+        Some(caches.chain([free_slab]).fold(used, u64::saturating_sub))
     }
 }
 
@@ -299,6 +308,19 @@ mod tests {
         for files in [v2, v1] {
             assert_eq!(MemorySource::find(reader(&files)).used(0, reader(&files)), Some(150));
         }
+    }
+
+    #[test]
+    fn the_slab_of_open_sockets_is_no_cache() {
+        let files = [
+            ("/proc/self/cgroup", "0::/\n"),
+            ("/sys/fs/cgroup/memory.max", "10000000"),
+            ("/sys/fs/cgroup/memory.current", "9000000"),
+            ("/sys/fs/cgroup/memory.stat", "slab_reclaimable 2548000\n"),
+        ];
+        let used =
+            |connections| MemorySource::find(reader(&files)).used(connections, reader(&files));
+        assert_eq!([1000, 2000].map(used), [Some(8_500_000), Some(9_000_000)]);
     }
 
     #[test]
