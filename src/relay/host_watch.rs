@@ -5,25 +5,27 @@
 
 use super::kernel::{self, TcpKeepalive};
 use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_tier::closing::down::{HostProbing, HostReading};
+
+/// The bit of [`HostWatch::probing`] for a silent host. A grace has at most 3600 s.
+const SILENT: u16 = 1 << 15;
 
 /// Four bytes, because every connection has one.
 #[derive(Debug, Default)]
 pub(super) struct HostWatch {
     /// `on_down_grace` in seconds, and at least 1, while the host is asked. Otherwise 0. Only the closer writes it.
     grace_s: AtomicU16,
-    /// The socket has the keepalive of [`HostProbing`].
-    is_probing: AtomicBool,
-    is_silent: AtomicBool,
+    /// The grace for which the socket's keepalive is set, or 0 if it has its usual one, and [`SILENT`]. Only the worker writes it.
+    probing: AtomicU16,
 }
 
 impl HostWatch {
     /// `None` ends the watch. The connection's worker has to be woken afterwards.
     pub(super) fn set_grace(&self, grace: Option<Duration>) {
         let seconds = grace.map_or(0, |grace| grace.as_millis().div_ceil(1000).max(1));
-        self.grace_s.store(u16::try_from(seconds).unwrap_or(u16::MAX), Relaxed);
+        self.grace_s.store(u16::try_from(seconds).unwrap_or(u16::MAX).min(!SILENT), Relaxed);
     }
 
     pub(super) fn is_asked(&self) -> bool {
@@ -32,21 +34,18 @@ impl HostWatch {
 
     /// Whether the host was silent when it was last asked.
     pub(super) fn is_silent(&self) -> bool {
-        self.is_asked() && self.is_silent.load(Relaxed)
-    }
-
-    fn probing(&self) -> Option<HostProbing> {
-        let seconds = self.grace_s.load(Relaxed);
-        (seconds > 0).then(|| HostProbing::new(Duration::from_secs(seconds.into())))
+        self.is_asked() && self.probing.load(Relaxed) & SILENT != 0
     }
 
     /// Does what the closer has requested. `usual` is the keepalive of the broker's socket while nobody asks.
     pub(super) fn serve(&self, socket: impl AsFd, usual: Option<TcpKeepalive>) {
-        if !self.is_asked() {
+        let grace_s = self.grace_s.load(Relaxed);
+        if grace_s == 0 {
             return self.stop(socket, usual);
         }
-        if !self.is_probing.swap(true, Relaxed) {
-            self.resume(&socket);
+        if self.probing_grace_s() != grace_s {
+            self.probing.store(grace_s, Relaxed);
+            self.resume(&socket, usual);
         }
         // If the socket has failed, the next read reports it.
         if let Ok(reading) = kernel::host_reading(&socket) {
@@ -55,20 +54,25 @@ impl HostWatch {
     }
 
     pub(super) fn record(&self, reading: HostReading) {
-        let is_silent = self.probing().is_some_and(|probing| probing.finds_silent(reading));
-        self.is_silent.store(is_silent, Relaxed);
+        let is_silent = probing(self.grace_s.load(Relaxed))
+            .is_some_and(|probing| probing.finds_silent(reading));
+        self.probing.store(self.probing_grace_s() | if is_silent { SILENT } else { 0 }, Relaxed);
+    }
+
+    fn probing_grace_s(&self) -> u16 {
+        self.probing.load(Relaxed) & !SILENT
     }
 
     /// Goes on probing after the socket's keepalive has been set for another reason.
-    pub(super) fn resume(&self, socket: impl AsFd) {
-        if let Some(probing) = self.probing().filter(|_| self.is_probing.load(Relaxed)) {
-            let _failed = kernel::set_probes(socket, Some(TcpKeepalive::of_host(probing)));
+    pub(super) fn resume(&self, socket: impl AsFd, usual: Option<TcpKeepalive>) {
+        if let Some(probing) = probing(self.probing_grace_s()) {
+            let _failed = kernel::set_probes(socket, Some(TcpKeepalive::of_host(probing, usual)));
         }
     }
 
     /// Gives the socket its usual keepalive again.
     pub(super) fn stop(&self, socket: impl AsFd, usual: Option<TcpKeepalive>) {
-        if self.is_probing.load(Relaxed) {
+        if self.probing_grace_s() > 0 {
             let _failed = kernel::set_probes(socket, usual);
         }
         self.reset();
@@ -76,9 +80,12 @@ impl HostWatch {
 
     /// The connection has a new socket to a broker.
     pub(super) fn reset(&self) {
-        self.is_probing.store(false, Relaxed);
-        self.is_silent.store(false, Relaxed);
+        self.probing.store(0, Relaxed);
     }
+}
+
+fn probing(grace_s: u16) -> Option<HostProbing> {
+    (grace_s > 0).then(|| HostProbing::new(Duration::from_secs(grace_s.into())))
 }
 
 #[cfg(test)]
@@ -104,6 +111,9 @@ mod tests {
             watch.set_grace(Some(Duration::from_secs(10)));
             watch.serve(&socket, usual);
             assert_eq!(options(), (Some((3, 127)), before.1));
+            watch.set_grace(Some(Duration::from_secs(3600)));
+            watch.serve(&socket, usual);
+            assert_eq!(options().0, Some((if usual.is_some() { 60 } else { 1200 }, 127)));
             watch.set_grace(None);
             watch.serve(&socket, usual);
             assert_eq!(options(), before);

@@ -9,9 +9,9 @@ use socket2::SockRef;
 use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
-use tidegate_tier::closing::down::{HostProbing, HostReading};
+use tidegate_tier::closing::down::{HostProbing, HostReading, Unacknowledged};
 
-/// Unanswered keepalive probes after which a peer counts as dead.
+/// Unacknowledged keepalive probes after which a peer counts as dead.
 const PROBES: u32 = 3;
 
 /// The receive buffer is bounded only for peers whose least round trip is shorter. For them the default allows 100 MB/s or more, and the
@@ -71,10 +71,12 @@ impl TcpKeepalive {
     }
 
     /// For [`set_probes`]. It has as many probes as possible, so that tidegate closes the connections at its rate, and not the kernel all at once.
-    pub(super) fn of_host(probing: HostProbing) -> Self {
+    ///
+    /// It probes at least as often as the `usual` one, whose user timeout stays in force and counts on that.
+    pub(super) fn of_host(probing: HostProbing, usual: Option<Self>) -> Self {
         Self {
-            idle: probing.idle(),
-            interval: probing.interval(),
+            idle: usual.map_or(Duration::MAX, |usual| usual.idle).min(probing.idle()),
+            interval: usual.map_or(Duration::MAX, |usual| usual.interval).min(probing.interval()),
             probes: PROBES_MAX,
             user_timeout: Duration::ZERO,
         }
@@ -108,16 +110,19 @@ pub(super) fn set_probes(socket: impl AsFd, keepalive: Option<TcpKeepalive>) -> 
 
 /// How long the other side has been silent, and what waits for its acknowledgement.
 pub(super) fn host_reading(socket: impl AsFd) -> io::Result<HostReading> {
-    let [first, .., last_sent_ms, _, last_data_received_ms, last_ack_received_ms] =
+    let [first, _, pause_us, .., last_sent_ms, _, last_data_received_ms, last_ack_received_ms] =
         getsockopt(&socket, options::TcpInfo)?;
-    let [_state, _congestion, retransmits, probes] = first.to_ne_bytes();
+    let [_state, _congestion, retransmissions, probes] = first.to_ne_bytes();
+    let unanswered = match retransmissions {
+        0 => Unacknowledged::Probes(probes),
+        count => Unacknowledged::Retransmissions {
+            count,
+            ago: Duration::from_millis(last_sent_ms.into()),
+            pause: Duration::from_micros(pause_us.into()),
+        },
+    };
     let silent_ms = last_data_received_ms.min(last_ack_received_ms);
-    // A host whose buffer is full answers a retransmission without acknowledging the data, so the count alone would go on.
-    let retransmits = if last_sent_ms < silent_ms { retransmits } else { 0 };
-    Ok(HostReading {
-        silent_for: Duration::from_millis(silent_ms.into()),
-        unanswered: probes.max(retransmits),
-    })
+    Ok(HostReading { silent_for: Duration::from_millis(silent_ms.into()), unanswered })
 }
 
 /// Probes the peer after `idle`, and closes the connection if it answers nothing for one and a half times as long.

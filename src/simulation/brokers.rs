@@ -13,7 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
-use tidegate_tier::closing::down::HostReading;
+use tidegate_tier::closing::down::{HostReading, Unacknowledged};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::mqtt::DISCONNECT;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -244,7 +244,10 @@ impl BrokerSide {
         let brokers = self.brokers.lock();
         let since = brokers.silent_hosts.get(&brokers.links[self.number].broker);
         let silent_for = Duration::from_millis(since.map_or(0, |since| now_ms() - since).into());
-        HostReading { silent_for, unanswered: silent_for.as_secs().try_into().unwrap_or(u8::MAX) }
+        HostReading {
+            silent_for,
+            unanswered: Unacknowledged::Probes(silent_for.as_secs().try_into().unwrap_or(u8::MAX)),
+        }
     }
 
     /// From now on, the broker's messages wait to be read.

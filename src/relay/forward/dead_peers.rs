@@ -38,7 +38,7 @@ impl Relay {
             silence_despite_probes(&self.guard.context.settings, self.mqtt_keep_alive_s());
         self.client.keep_alive(silence.map_or(usual, |silence| usual.allowing(silence)));
         self.broker.keep_alive(usual);
-        self.guard.connection.host.resume(self.broker.socket());
+        self.guard.connection.host.resume(self.broker.socket(), Some(usual));
     }
 
     fn usual_keep_alive(&self) -> Option<TcpKeepalive> {

@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 /// One packet without an acknowledgement may just have been lost, or be under way.
 const UNANSWERED_MIN: u8 = 2;
 
+/// An acknowledgement from anywhere on earth arrives within this time.
+const ANSWER_TIME: Duration = Duration::from_millis(400);
+
 /// The kernel counts the times of TCP keepalive in whole seconds.
 const KEEPALIVE_UNIT: Duration = Duration::from_secs(1);
 
@@ -20,8 +23,24 @@ const KEEPALIVE_UNIT: Duration = Duration::from_secs(1);
 pub struct HostReading {
     /// Since its last segment.
     pub silent_for: Duration,
-    /// Probes or retransmissions that have been sent since then.
-    pub unanswered: u8,
+    /// What the kernel has sent in vain.
+    pub unanswered: Unacknowledged,
+}
+
+/// The kernel sends no keepalive probe while data waits for its acknowledgement.
+#[derive(Clone, Copy, Debug)]
+pub enum Unacknowledged {
+    /// Probes of keepalive or of a closed window.
+    Probes(u8),
+    /// The same data again and again, with pauses that double.
+    Retransmissions {
+        /// How many.
+        count: u8,
+        /// Since the last one.
+        ago: Duration,
+        /// The pause after the last one, which is about as long as all pauses before it.
+        pause: Duration,
+    },
 }
 
 /// How the host of a broker that is down is asked whether it is still there, on each connection.
@@ -55,7 +74,18 @@ impl HostProbing {
     ///
     /// Silence alone is no evidence: while a broker reads nothing and its window is closed, the kernel has nothing to ask for minutes.
     pub fn finds_silent(self, reading: HostReading) -> bool {
-        reading.unanswered >= UNANSWERED_MIN && reading.silent_for >= self.idle() + self.grace
+        let HostReading { silent_for, unanswered } = reading;
+        match unanswered {
+            Unacknowledged::Probes(count) => {
+                count >= UNANSWERED_MIN && silent_for >= self.idle() + self.grace
+            }
+            Unacknowledged::Retransmissions { count, ago, pause } => {
+                // Nobody has asked since the last one, so the host may be back. The data itself may have waited for the whole grace.
+                let needed =
+                    if pause >= self.grace { self.grace } else { self.idle() + self.grace };
+                count >= UNANSWERED_MIN && ago >= ANSWER_TIME && silent_for > ago + needed
+            }
+        }
     }
 
     fn part_of_grace(self, parts: u64) -> Duration {
@@ -148,9 +178,33 @@ mod tests {
             (0, 2, 2, true),
             (3600, 4799, 9, false),
         ] {
+            let unanswered = Unacknowledged::Probes(unanswered);
             let reading = HostReading { silent_for: Duration::from_secs(silent_s), unanswered };
             let probing = HostProbing::new(Duration::from_secs(grace_s));
             assert_eq!(probing.finds_silent(reading), expected, "{probing:?} {reading:?}");
+        }
+    }
+
+    #[test]
+    fn the_time_since_the_last_retransmission_is_no_evidence() {
+        for (silent_ms, count, ago_ms, pause_ms, expected) in [
+            // The host may have been back for five seconds.
+            (14_000, 5, 6000, 6500, false),
+            (13_500, 6, 700, 13_000, true),
+            (12_900, 6, 100, 13_000, false),
+            // A ping after a long silence.
+            (40_000, 2, 500, 800, true),
+            (40_000, 1, 500, 400, false),
+            // The host has answered the last one, but has no room for the data.
+            (20_000, 7, 20_000, 26_000, false),
+        ] {
+            let [silent_for, ago, pause] = [silent_ms, ago_ms, pause_ms].map(Duration::from_millis);
+            let reading = HostReading {
+                silent_for,
+                unanswered: Unacknowledged::Retransmissions { count, ago, pause },
+            };
+            let probing = HostProbing::new(Duration::from_secs(10));
+            assert_eq!(probing.finds_silent(reading), expected, "{reading:?}");
         }
     }
 
