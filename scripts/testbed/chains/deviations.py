@@ -83,6 +83,14 @@ def _without_crl_sign(chain: Chain, certificate: Certificate) -> None:
     chain.revoked = chain.revoked or []
 
 
+def _hiding(device_names: Extension) -> Change:
+    def change(chain: Chain, certificate: Certificate) -> None:
+        certificate.put(name_constraints(["DNS:fleet.example"]))
+        chain.device.put(device_names)
+
+    return change
+
+
 def _constraining(constraints: Extension, device_names: tuple[str, ...]) -> Change:
     """A name of the device is its subject if it begins with "subject:", and otherwise a subjectAltName."""
 
@@ -236,6 +244,10 @@ def _name_constraints() -> Iterator[Deviation]:
     for names in usual:
         constraints = name_constraints(["DNS:fleet.example"], is_critical=False)
         yield Deviation(f"permits DNS:fleet.example, not critical, with {names[0]}", Role.CA, _constraining(constraints, names))
+    outside = b"admin.other.example"
+    for form, header in {"a long tag": b"\x9f\x02", "a constructed tag": b"\xa2", "a long length": b"\x82\x81"}.items():
+        names = Extension(Id.ALT_NAME, der.sequence(header + bytes([len(outside)]) + outside))
+        yield Deviation(f"permits DNS:fleet.example, with another name behind {form}", Role.CA, _hiding(names))
     yield Deviation("nameConstraints", Role.DEVICE, _with(name_constraints(["DNS:fleet.example"])))
 
 
