@@ -75,9 +75,11 @@ async def fallback(tier: Tier, _addresses: str) -> AsyncIterator[None]:
 
 @contextlib.asynccontextmanager
 async def down(tier: Tier, _addresses: str) -> AsyncIterator[None]:
+    """Closes only idle connections. A host that is really dead could not show what becomes of messages and wills."""
     async with _on_first_broker(tier):
         yield
-    await firewall.add(firewall.refuse_connections([tier.endpoints[0].host]))
+    host = tier.endpoints[0].host
+    await firewall.add(firewall.refuse_connections([host]), firewall.drop_acknowledgements(host))
 
 
 @contextlib.asynccontextmanager

@@ -8,12 +8,12 @@ import random
 import signal
 import sys
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from .closes import CLOSES, NEED_FIREWALL, PLAIN
-from .generator import TARGETS, generate_device
-from .guarantees import BROKER_CLOCK_S, Finding, Harm, Judge, worse
+from .generator import KEEP_ALIVES_S, TARGETS, generate_device
+from .guarantees import BROKER_CLOCK_S, DOUBT_S, Finding, Harm, Judge, worse
 from .haproxy import HAProxy
 from .process import SETUP_TIMEOUT_S, LagMeter, SetupError, until
 from .runs import add_jobs_option, has_own_namespace, namespace_command, run_all, seed_range
@@ -50,7 +50,11 @@ class Round:
         # The only instance has nowhere to drain to.
         instances = rng.randint(2 if self.close == "drain" else 1, 3)
         layout = Layout(instances, (1, 1), has_spare=True, is_cluster=rng.random() < 0.5, hold_s=HOLD_S)
-        return layout, [generate_device(rng, HOLD_S) for _ in range(CLIENTS)]
+        kinds = [generate_device(rng, HOLD_S) for _ in range(CLIENTS)]
+        if self.close == "down":
+            # The answers to frequent pings would prove that the broker's host lives.
+            kinds = [replace(kind, keep_alive_s=kind.keep_alive_s and max(kind.keep_alive_s, KEEP_ALIVES_S[0])) for kind in kinds]
+        return layout, kinds
 
 
 async def play(round_: Round, folder: Path) -> bool:
@@ -96,8 +100,12 @@ class Side:
             for client in self._site.clients:
                 client.is_talking = client.kind.talks
             await asyncio.sleep(TALK_S)
+            if self._close == "down":
+                await self._fall_silent()
         if self._close == "ban":
             self._banned_until = time.monotonic()
+        elif self._close == "down":
+            await self._talk_once_closed()
 
     async def settle(self) -> None:
         """Waits for the closes, for the returns, and until no will can come any more."""
@@ -174,6 +182,26 @@ class Side:
         # As with DNS round-robin, they come back to any instance.
         for index, client in enumerate(site.clients):
             client.instance = index // instances % instances
+
+    async def _fall_silent(self) -> None:
+        """A message from a broker proves that its host lives, so tidegate would leave that connection alone."""
+        for client in self._site.clients:
+            client.is_talking = False
+        await until(lambda: self._site.ledger.in_flight() == 0, SETUP_TIMEOUT_S)
+        # For the last acknowledgements of TCP.
+        await asyncio.sleep(DOUBT_S)
+
+    async def _talk_once_closed(self) -> None:
+        connections = {client: client.attempt for client in self._site.clients}
+
+        def are_all_closed() -> bool:
+            for client in [client for client, attempt in connections.items() if attempt.has_ended]:
+                client.is_talking = client.kind.talks
+                del connections[client]
+            return not connections
+
+        if not await until(are_all_closed, SETUP_TIMEOUT_S):
+            raise SetupError(f"{self._site.tier.name} has kept {len(connections)} connections of the broker that is down")
 
     def _is_target(self, client_id: str) -> bool:
         return ipaddress.ip_address(self._kinds[client_id].source) in ipaddress.ip_network(TARGETS)

@@ -54,7 +54,7 @@ class Occupied(Exception):
 class Faults:
     KINDS = (
         *("restart", "kill", "stall", "upgrade", "broken_upgrade", "partition"),
-        *("kill_broker", "stall_broker", "cut_broker", "fallback", "lose_packets", "lose_clients"),
+        *("kill_broker", "stall_broker", "cut_broker", "cut_pool", "fallback", "lose_packets", "lose_clients"),
         *("empty", "drain", "level", "kick", "ban", "rules", "rename", "settings", "certificate"),
     )
 
@@ -129,6 +129,18 @@ class Faults:
             async with firewall.filtering(*firewall.cut_broker(self._tier.endpoints[broker].host)):
                 await asyncio.sleep(seconds)
             # TCP doubles its pauses, so it may stay silent for as long again.
+            await asyncio.sleep(seconds + 0.5)
+
+    async def cut_pool(self, rng: random.Random) -> None:
+        """Unlike with `fallback`, the connected clients are closed, so they all go to the spare pool and have to be brought back."""
+        async with self._occupy(rng, "pool", [0], "is cut off"), contextlib.AsyncExitStack() as effects:
+            rules = []
+            for broker in self._main_brokers():
+                await effects.enter_async_context(self._effect(Effect.BROKER_SILENT, broker))
+                rules += firewall.cut_broker(self._tier.endpoints[broker].host)
+            seconds = rng.uniform(3, 7)
+            async with firewall.filtering(*rules):
+                await asyncio.sleep(seconds)
             await asyncio.sleep(seconds + 0.5)
 
     async def fallback(self, rng: random.Random) -> None:

@@ -36,6 +36,14 @@ def refuse_connections(brokers: Sequence[str]) -> str:
     return f"ip saddr {UNBOUND_SOURCE} ip daddr {_set(brokers)} tcp flags == syn reject with tcp reset"
 
 
+def drop_acknowledgements(broker: str) -> str:
+    """The broker's host seems dead on an idle connection, yet all data and each close still arrive, in both directions.
+
+    On loopback, a short write is one segment with the flag PSH.
+    """
+    return f"ip saddr {broker} ip daddr {UNBOUND_SOURCE} tcp flags == ack drop"
+
+
 def cut_broker(host: str) -> list[str]:
     return [f"ip saddr {UNBOUND_SOURCE} ip daddr {host} drop", f"ip saddr {host} ip daddr {UNBOUND_SOURCE} drop"]
 
