@@ -10,7 +10,7 @@ tests=${1:?the first argument is a file of scripts/testbed/acceptance}
 shift
 
 need mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx openssl=openssl ip=iproute2 \
-    setpriv=util-linux "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime"
+    nft=nftables setpriv=util-linux "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime"
 if [[ " $* " != *" --quick "* ]]; then
     case $tests in . | test_websocket.py*) need chromium=chromium node=nodejs /usr/share/nodejs/mqtt=node-mqtt ;; esac
     case $tests in . | test_floating_address.py*) need keepalived=keepalived ;; esac

@@ -31,8 +31,8 @@ class Crowd:
         self.waits_s: list[float] = []
         # The other clients, by cause.
         self.failures: collections.Counter[str] = collections.Counter()
-        # Connections that the other side has closed.
-        self.lost = 0
+        # When the other side has closed a connection, on the monotonic clock.
+        self.lost_at: list[float] = []
         self.most_open = 0
         self.sent = 0
         # The round trip of each message that has come back.
@@ -47,6 +47,10 @@ class Crowd:
     def __str__(self) -> str:
         text = f"{len(self.waits_s)} accepted ({_percentiles(self.waits_s)}), {self.failures.total()} failed, {self.lost} lost"
         return text + (f", {len(self.echoes_s)} of {self.sent} messages back ({_percentiles(self.echoes_s)})" if self.sent else "")
+
+    @property
+    def lost(self) -> int:
+        return len(self.lost_at)
 
     @property
     def harm(self) -> dict[str, int]:
@@ -121,7 +125,7 @@ class Crowd:
                 async with asyncio.timeout(seconds):
                     async for message in connection.messages():
                         self.echoes_s.append(time.monotonic() - float(message.payload))
-                self.lost += 1
+                self.lost_at.append(time.monotonic())
         finally:
             self._open.remove(connection)
             connection.disconnect()
