@@ -266,7 +266,7 @@ run_acceptance() {
 
 run_compare() {
     binaries
-    in_real_time ./scripts/testbed.sh compare 3 19 26
+    in_real_time ./scripts/testbed.sh compare 3 19 26 suspend
     in_real_time ./scripts/testbed.sh compare closes 1
 }
 

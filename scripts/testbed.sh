@@ -80,10 +80,11 @@ command_cluster-cost() {
 
 # Plays seeded scripts of clients, faults and actions behind tidegate and behind HAProxy, and compares the outcomes.
 #
-#   testbed.sh compare [SEED | FIRST-LAST | hang]... [--seconds N] [--jobs N] [--print] [--control]
+#   testbed.sh compare [SEED | FIRST-LAST | hang | suspend]... [--seconds N] [--jobs N] [--print] [--control]
 #   testbed.sh compare closes [SEED | FIRST-LAST]... [--only KIND]... [--kinds N] [--jobs N] [--print]
 #
 # `hang` is a fixed script: one of three brokers hangs for 30 s under 50 new clients a second.
+# `suspend` is another: two of three brokers keep their clients and take no new ones for 23 s.
 # The second form closes generated clients in each planned way, and checks the guarantees of docs/wills.md.
 #
 # Exits with 0 if no outcome is worse behind tidegate, with 1 if one is, and with 2 if a seed has no result.

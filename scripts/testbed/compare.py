@@ -10,7 +10,7 @@ from pathlib import Path
 
 from .cluster import ClusterSite
 from .contention import ContentionMeter
-from .generator import generate, hang
+from .generator import generate, hang, suspend
 from .haproxy import HAProxy
 from .outcomes import Comparison, Outcomes
 from .player import Player
@@ -18,7 +18,7 @@ from .runs import add_jobs_option, run_all, seed_range
 from .script import Check, Script
 from .tidegate import Tidegate
 
-HANG = "hang"
+FIXED_SCRIPTS = {"hang": hang, "suspend": suspend}
 # The last figure of a run counts the clients that were not in after this time.
 LATE_S = 2.0
 
@@ -81,12 +81,12 @@ def _late(checks: Sequence[Outcomes]) -> int:
 
 
 def _cases(text: str) -> Sequence[int | str]:
-    return [HANG] if text == HANG else seed_range(text)
+    return [text] if text in FIXED_SCRIPTS else seed_range(text)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/compare.sh", description=__doc__)
-    seeds_help = f"such as 7 or 1-20, which is the default; or {HANG}: one of three brokers hangs for 30 s under 50 new clients a second"
+    seeds_help = f"such as 7 or 1-20, which is the default; or a fixed script: {', '.join(FIXED_SCRIPTS)}"
     parser.add_argument("seeds", nargs="*", type=_cases, default=[range(1, 21)], help=seeds_help)
     parser.add_argument("--seconds", type=float, default=25, help="the least length of each script (default: 25)")
     parser.add_argument("--print", action="store_true", help="print the scripts, and do not play them")
@@ -96,7 +96,7 @@ def main() -> int:
     cases = [case for cases in options.seeds for case in cases]
 
     def titled_script(case: int | str) -> tuple[str, Script]:
-        return (f"seed {case}", generate(case, options.seconds)) if isinstance(case, int) else (HANG, hang())
+        return (f"seed {case}", generate(case, options.seconds)) if isinstance(case, int) else (case, FIXED_SCRIPTS[case]())
 
     if options.print:
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)

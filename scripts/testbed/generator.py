@@ -19,6 +19,7 @@ from .script import (
     Leave,
     Pause,
     Reload,
+    ResumeListener,
     Script,
     SetDrained,
     SetLogins,
@@ -27,12 +28,19 @@ from .script import (
     StartBroker,
     StartInstance,
     Step,
+    SuspendListener,
     Zones,
 )
 from .stream import Transport
 
 # Both tiers probe every 2 s and, after one success, again after 0.5 s. With jitter they have a broker back within 2.75 s.
 BROKER_BACK_S = 3.5
+# With a full listen queue, a check fails only by its timeout. HAProxy needs up to 9 s for three of them, and tidegate less.
+BROKER_DOWN_S = 10.0
+# After that time, a listener stays suspended for longer than tidegate's `on_down_grace` of 10 s.
+BEYOND_GRACE_S = 13.0
+# That takes as long as a whole script, and would crowd out the other episodes. So only the multiples of this seed have it.
+SUSPENDING_SEED = 5
 # Ranges, of which each is as likely as the others. After 5 s without an answer, tidegate sends later clients to other brokers.
 STALLS_S = ((1.0, 5.0), (5.0, 12.0), (12.0, 30.0))
 LOGINS_S = ((0.0, 5.0), (5.0, 8.0), (8.0, 12.0))
@@ -54,7 +62,7 @@ TARGETS = "127.3.0.0/24"
 
 def generate(seed: int, seconds: float) -> Script:
     """Returns a script that takes about `seconds`. A longer one of the same seed begins like the shorter one."""
-    generator = _Generator(random.Random(seed))
+    generator = _Generator(seed)
     generator.opening()
     while duration_s(generator.steps) < seconds:
         generator.episode()
@@ -71,6 +79,29 @@ def hang() -> Script:
         StallBroker(0, 30.0),
         Arrive(1500, instances, kind, over_s=30.0),
         Check("broker 0 stalled 30 s", is_last=True),
+    )
+    return Script(Layout(len(instances), (1, 1, 1)), steps)
+
+
+def suspend() -> Script:
+    """Returns a fixed script: two of three brokers keep their clients and take no new ones, each in its own way."""
+    instances = (0, 1)
+    kind = ClientKind(has_will=True)
+    steps = (
+        Arrive(150, instances, kind, over_s=1.0),
+        Arrive(12, instances, dataclasses.replace(kind, talks=True)),
+        Check("first clients"),
+        SuspendListener(0, is_queue_full=False),
+        SuspendListener(1, is_queue_full=True),
+        Pause(BROKER_DOWN_S),
+        Arrive(60, instances, kind, over_s=1.0),
+        Pause(BEYOND_GRACE_S),
+        Check("brokers 0 and 1 take no connections"),
+        ResumeListener(0),
+        ResumeListener(1),
+        Pause(BROKER_BACK_S),
+        Arrive(150, instances, kind, over_s=1.0),
+        Check("brokers 0 and 1 take connections", is_last=True),
     )
     return Script(Layout(len(instances), (1, 1, 1)), steps)
 
@@ -140,8 +171,9 @@ def is_clear_of(kind: ClientKind, seconds: float) -> bool:
 
 
 class _Generator:
-    def __init__(self, rng: random.Random) -> None:
-        self.rng = rng
+    def __init__(self, seed: int) -> None:
+        self.rng = rng = random.Random(seed)
+        self.suspends = seed % SUSPENDING_SEED == 0
         self.instances = tuple(range(rng.randint(1, 5)))
         self.brokers = tuple(range(rng.randint(2, 4)))
         is_weighted = rng.random() < 0.3
@@ -167,6 +199,9 @@ class _Generator:
     def episode(self) -> None:
         while self.clients > CLIENTS_MAX:
             self.leave(50, self.brokers)
+        if self.suspends and self.rng.random() < 0.4:
+            self.suspended_listener()
+            return
         of_clients = [self.more_clients, self.departures, self.wrong_passwords]
         faults = [self.broker_restart, self.instance_restart, self.broker_stall, self.broker_stall]
         of_logins = [self.slow_logins, self.slow_logins, self.logins_beyond_patience]
@@ -207,6 +242,14 @@ class _Generator:
             self.lot(count, self.some(self.instances), kind=kind)
         self.steps.append(Check(f"broker {stall.broker} stalled {stall.seconds} s"))
         self.arrivals("clients after the stall")
+
+    def suspended_listener(self) -> None:
+        """Clients arrive when both tiers have noticed it. Before that, chance would decide who waits for a connect to time out."""
+        broker = self.rng.choice(self.brokers)
+        self.steps += [SuspendListener(broker, is_queue_full=self.rng.random() < 0.5), Pause(BROKER_DOWN_S)]
+        self.lot(self.rng.randint(10, 200), self.some(self.instances), over_s=self.rng.choice((0.0, 2.0)))
+        self.steps += [Pause(BEYOND_GRACE_S), Check(f"broker {broker} takes no connections"), ResumeListener(broker), Pause(BROKER_BACK_S)]
+        self.arrivals(f"broker {broker} takes connections")
 
     def slow_logins(self) -> None:
         """Every client waits long enough for its login. The largest lots meet any limit on the unanswered CONNECTs of a broker."""

@@ -1,7 +1,7 @@
 """A node of a cluster of brokers: a relay in front of the one mosquitto that has the sessions of all nodes.
 
-It can be killed and stalled, takes its time for a login, and records each CONNECT in the ledger. It runs in this process and on plain
-sockets, because a process or a stream for each would take more CPU time than the balancers do.
+It can be killed and stalled, can suspend its listener, takes its time for a login, and records each CONNECT in the ledger. It runs in this
+process and on plain sockets, because a process or a stream for each would take more CPU time than the balancers do.
 """
 
 import asyncio
@@ -39,9 +39,17 @@ class Node:
         self.is_stalled = False
         self._host = host
         self._listener: socket.socket | None = None
+        # While it is suspended: a listener that accepts nothing, and the connection that fills its queue.
+        self._full_queue = contextlib.ExitStack()
         self._after_stall: list[Callable[[], None]] = []
 
+    @property
+    def takes_connections(self) -> bool:
+        return self._listener is not None
+
     def start(self) -> None:
+        """Also ends a suspension."""
+        self._full_queue.close()
         self._listener = socket.create_server((self._host, Transport.TCP.value), backlog=BACKLOG)
         self._listener.setblocking(False)
         self._listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -49,11 +57,19 @@ class Node:
 
     def kill(self) -> None:
         """Closes all its sockets. The cluster publishes the wills of its clients."""
-        if self._listener:
-            _close(self._listener)
-            self._listener = None
+        self._close_listener()
         for link in list(self.links):
             link.close()
+
+    def suspend_listener(self, is_queue_full: bool) -> None:
+        self._close_listener()
+        if is_queue_full:
+            address = (self._host, Transport.TCP.value)
+            self._full_queue.enter_context(socket.create_server(address, backlog=0))
+            # A backlog of 0 has room for one connection. It does not block, because a health check may have been quicker.
+            filler = self._full_queue.enter_context(socket.socket())
+            filler.setblocking(False)
+            filler.connect_ex(address)
 
     def stall(self, seconds: float) -> None:
         """Answers and forwards nothing for a while. Then it reads all that is in its sockets, also of connections that were closed.
@@ -68,6 +84,12 @@ class Node:
             self._after_stall.append(action)
         else:
             action()
+
+    def _close_listener(self) -> None:
+        self._full_queue.close()
+        if self._listener:
+            _close(self._listener)
+            self._listener = None
 
     def _wake(self) -> None:
         self.is_stalled = False

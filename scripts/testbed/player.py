@@ -20,6 +20,7 @@ from .script import (
     Leave,
     Pause,
     Reload,
+    ResumeListener,
     SetDrained,
     SetLogins,
     SetWeight,
@@ -27,6 +28,7 @@ from .script import (
     StartBroker,
     StartInstance,
     Step,
+    SuspendListener,
 )
 
 # A check goes on as soon as all is well, so these only decide how long it takes to report that it is not.
@@ -70,6 +72,10 @@ class Player:
             case StallBroker(broker, seconds):
                 site.nodes[broker].stall(seconds)
                 self._stall, self._settled_at = step, max(self._settled_at, time.monotonic() + seconds)
+            case SuspendListener(broker, is_queue_full):
+                site.nodes[broker].suspend_listener(is_queue_full)
+            case ResumeListener(broker):
+                site.nodes[broker].start()
             case SetLogins():
                 site.logins = step
             case KillInstance(instance):
@@ -169,8 +175,8 @@ class Player:
         site = self._site
         kept = [client.broker for client in site.clients if client.attempt in self._connected]
         weights = [
-            endpoint.weight if broker in site.running_brokers and not endpoint.is_drained else 0
-            for broker, endpoint in enumerate(site.tier.endpoints)
+            endpoint.weight if node.takes_connections and not endpoint.is_drained else 0
+            for node, endpoint in zip(site.nodes, site.tier.endpoints, strict=True)
         ]
         return Balance(site.counts(), [kept.count(broker) for broker in range(len(weights))], weights)
 

@@ -169,6 +169,26 @@ class StallBroker:
 
 
 @dataclass(frozen=True)
+class SuspendListener:
+    """A broker takes no new connections, and goes on serving its clients."""
+
+    broker: int
+    # Then its kernel drops each SYN, as when the broker is out of open files. Otherwise the listener is closed, and a SYN gets a reset.
+    is_queue_full: bool
+
+    def __str__(self) -> str:
+        return f"broker {self.broker} keeps its clients, and its {'listen queue is full' if self.is_queue_full else 'listener is closed'}"
+
+
+@dataclass(frozen=True)
+class ResumeListener:
+    broker: int
+
+    def __str__(self) -> str:
+        return f"broker {self.broker} takes new connections again"
+
+
+@dataclass(frozen=True)
 class SetLogins:
     """How the brokers treat the CONNECTs that they read from now on. The defaults are in force at the start."""
 
@@ -249,6 +269,8 @@ Step = (
     | KillBroker
     | StartBroker
     | StallBroker
+    | SuspendListener
+    | ResumeListener
     | SetLogins
     | KillInstance
     | StartInstance

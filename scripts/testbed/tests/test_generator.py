@@ -1,7 +1,7 @@
 import itertools
 import typing
 
-from ..generator import BROKER_BACK_S, MARGIN_S, duration_s, generate, hang, is_clear_of
+from ..generator import BEYOND_GRACE_S, BROKER_BACK_S, BROKER_DOWN_S, MARGIN_S, duration_s, generate, hang, is_clear_of, suspend
 from ..script import (
     Arrive,
     Check,
@@ -10,6 +10,7 @@ from ..script import (
     KillInstance,
     Leave,
     Pause,
+    ResumeListener,
     Script,
     SetDrained,
     SetLogins,
@@ -17,6 +18,7 @@ from ..script import (
     StartBroker,
     StartInstance,
     Step,
+    SuspendListener,
 )
 
 SCRIPTS = [generate(seed, 20) for seed in range(300)]
@@ -121,14 +123,26 @@ def test_the_fixed_hang_has_fifty_clients_a_second() -> None:
     assert isinstance(lot, Arrive) and (lot.count / lot.over_s, lot.over_s) == (50, 30)
 
 
+def test_listeners_are_suspended_in_both_ways_and_beyond_the_grace() -> None:
+    for scripts in (SCRIPTS[1:51], [suspend()]):
+        ways = set()
+        for script in scripts:
+            for index, suspension in enumerate(script.steps):
+                if isinstance(suspension, SuspendListener):
+                    during = itertools.takewhile(lambda step: not isinstance(step, Check), script.steps[index:])
+                    assert duration_s(list(during)) >= BROKER_DOWN_S + BEYOND_GRACE_S, script
+                    ways.add(suspension.is_queue_full)
+        assert ways == {False, True}
+
+
 def test_a_broker_is_always_in_service_and_a_check_always_has_an_instance() -> None:
     for script in SCRIPTS:
         brokers, instances = set(range(len(script.layout.weights))), set(range(script.layout.instances))
         for step in script.steps:
             match step:
-                case KillBroker(broker) | SetDrained(broker, True):
+                case KillBroker(broker) | SuspendListener(broker) | SetDrained(broker, True):
                     brokers.remove(broker)
-                case StartBroker(broker) | SetDrained(broker, False):
+                case StartBroker(broker) | ResumeListener(broker) | SetDrained(broker, False):
                     assert broker not in brokers, script
                     brokers.add(broker)
                 case StallBroker(broker):
@@ -149,7 +163,7 @@ def test_chance_does_not_decide_who_leaves_or_when_a_broker_is_back() -> None:
         for before, step, after in zip(script.steps, script.steps[1:], script.steps[2:], strict=False):
             if isinstance(step, Leave):
                 assert isinstance(before, Check) or before == SetLogins(), script
-            if isinstance(step, StartBroker):
+            if isinstance(step, StartBroker | ResumeListener):
                 assert after == Pause(BROKER_BACK_S), script
 
 
