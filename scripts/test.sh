@@ -268,6 +268,11 @@ run_compare() {
     binaries
     in_real_time ./scripts/testbed.sh compare 3 19 26 suspend
     in_real_time ./scripts/testbed.sh compare closes 1
+    if [ -w /dev/net/tun ] && { unshare --net true || unshare --user --map-root-user --net true; } 2>/dev/null; then
+        in_real_time ./scripts/testbed.sh distance rate-client-200ms-up-tls rate-broker-40ms-down-plain 'unread-*-up-plain' stopped-near-down-plain
+    else
+        skip "links with a delay" "they need /dev/net/tun and a network namespace"
+    fi
 }
 
 run_containers() {

@@ -113,6 +113,16 @@ command_devices() {
     launch devices "$@"
 }
 
+# Compares tidegate with HAProxy over links with a delay: the rate of one connection, and the memory for a receiver that does not read.
+#
+#   testbed.sh distance [ROW]... [--megabits N]    all rows take five minutes. A ROW may be a pattern; --list prints their names
+#
+# RELEASED is the binary of an earlier release, whose memory is compared as well. Needs /dev/net/tun and network namespaces.
+# Exits with 0 if no row is worse behind tidegate, with 1 if one is, and with 2 if one has no result.
+command_distance() {
+    launch distance "$@"
+}
+
 # Measures how evenly connections are balanced, with real instances, fake brokers and clients. Draws a chart of each run.
 #
 #   testbed.sh fairness [--quick] [--local] [--haproxy] [--out FOLDER] [RUN...]

@@ -24,6 +24,7 @@ scripts/testbed.sh lists and runs the commands. Their modules, and those that on
     compare      compare              player plays a script; measure and contention turn its ledger into figures;
                                       outcomes and balance compare two sites
     closing      compare closes
+    distance/    distance
     chains/      chains               client certificates, good and bad
     bench/       bench, instructions
     experiments/ fairness, storm, scale, split, cluster-cost
