@@ -12,6 +12,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
+# shellcheck source=scripts/testbed/containers/images.sh
+. scripts/testbed/containers/images.sh
 
 binary=()
 keep=no
@@ -68,42 +70,10 @@ finish() {
 }
 trap finish EXIT
 
-# image NAME COMMAND...: builds a scratch image from the folder $state/NAME.
-image() {
-    local name=$1 words
-    shift
-    words=$(printf '"%s",' "$@")
-    printf 'FROM scratch\nCOPY . /\nSTOPSIGNAL SIGTERM\nENTRYPOINT [%s]\n' "${words%,}" >"$state/$name.dockerfile"
-    build_image "tidegate-test-$name:latest" "$state/$name.dockerfile" "$state/$name"
-    rm -rf "${state:?}/$name"
-}
-
 section "images"
 ./scripts/build-image.sh "${binary[@]}" --tag "$TIDEGATE_IMAGE"
-
-root=$state/broker
-mosquitto=$(command -v mosquitto)
-install -D "$mosquitto" "$root/mosquitto"
-install -m 0644 scripts/testbed/containers/mosquitto.conf "$root/mosquitto.conf"
-copy_libraries "$root" "$mosquitto"
-# mosquitto looks up its user by name.
-mkdir -p "$root/etc"
-printf 'root:x:0:0::/:\nmosquitto:x:65533:65533::/:\n' >"$root/etc/passwd"
-printf 'root:x:0:\nmosquitto:x:65533:\n' >"$root/etc/group"
-image broker /mosquitto -c /mosquitto.conf
-
-# Use Debian's python3 rather than the one in PATH, because its files are at known paths.
-root=$state/clients
-python=$(realpath "$(packaged /usr/bin/python3)")
-version=$(basename "$python")
-modules=$(dirname "$python")/../lib/$version
-install -D "$python" "$root/usr/bin/$version"
-mkdir -p "$root/usr/lib/$version"
-tar -C "$modules" --exclude=__pycache__ --exclude=./test --exclude=./ensurepip --exclude=./lib2to3 \
-    --exclude='./config-*' --exclude=./pydoc_data --exclude=./distutils -cf - . | tar -C "$root/usr/lib/$version" -xf -
-copy_libraries "$root" "$python" "$modules"/lib-dynload/*.so
-cp --recursive scripts/testbed "$root/testbed"
-image clients "/usr/bin/$version" -E -s -B -m testbed.containers.clients
+broker_image "$state"
+clients_image "$state"
 
 section "cluster"
 $COMPOSE --file deploy/compose.yaml --profile observe config --quiet
@@ -122,4 +92,4 @@ docker network connect "${COMPOSE_PROJECT_NAME}_back" tidegate-test-clients
 section "scenarios"
 # The table has a row for each test, so pytest's dots are removed.
 SCENARIOS=${scenarios[*]} python3 -m pytest --quiet --capture=no \
-    scripts/testbed/containers | sed --unbuffered 's/^[.F]|/|/' | tee "$state/result"
+    scripts/testbed/containers/test_scenarios.py | sed --unbuffered 's/^[.F]|/|/' | tee "$state/result"

@@ -282,6 +282,7 @@ run_containers() {
     local scenarios=(start broker_kill instance_kill cut_from_brokers rolling_upgrade)
     if [ "${TEST_CLUSTER-}" = all ]; then scenarios=(); fi
     in_real_time ./scripts/test-cluster.sh --binary "$TIDEGATE" "${scenarios[@]}"
+    in_real_time ./scripts/testbed.sh memory
 }
 
 # Only runs if it is named: its result changes without a change to the code.

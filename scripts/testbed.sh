@@ -222,6 +222,26 @@ command_libraries() {
     launch libraries "$@"
 }
 
+# Tests a storm and a full file cache in a container with a memory limit. Needs a Docker engine.
+#
+#   testbed.sh memory [PYTEST OPTION]...
+command_memory() {
+    docker info >/dev/null 2>&1 || { printf 'no Docker engine answers\n' >&2 && exit 2; }
+    find_programs
+    need /usr/bin/python3=python3
+    need_python
+    # shellcheck source=scripts/testbed/containers/images.sh
+    . "$scripts_dir/testbed/containers/images.sh"
+    (
+        folder=$(mktemp -d)
+        trap 'rm -rf "$folder"' EXIT
+        broker_image "$folder"
+        clients_image "$folder"
+        balancers_image "$folder"
+    )
+    exec python3 -m pytest --verbose --capture=no "$scripts_dir/testbed/containers/test_memory.py" "$@"
+}
+
 # Tests the tier's own name with Debian's resolvers and real clients.
 #
 #   testbed.sh names [SCENARIO]... [--jobs N]
