@@ -31,6 +31,7 @@ mod keep_alive;
 mod legacy_pool;
 mod limits;
 mod live;
+mod log_targets;
 mod manual_broker;
 mod name_server;
 mod outbound;
