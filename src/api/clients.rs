@@ -331,7 +331,22 @@ mod tests {
             from_client_bytes: 1 << 40,
             to_client_bytes: 1 << 40,
             bytes_per_s: 1 << 20,
-            ..crate::admin::tests::client()
+            instance: "lb-1".into(),
+            address: std::net::SocketAddr::from(([10, 0, 0, 5], 40_000)).into(),
+            protocol: Some("5.0".into()),
+            session: Some("clean".into()),
+            will: Some("none".into()),
+            listener: "mqtt".into(),
+            pool: "emqx".into(),
+            connack: Some(135),
+            keep_alive_s: 60,
+            ended: Some(EndView {
+                will_in_s: None,
+                reason: "connect_refused".into(),
+                error: None,
+                ago_s: 1,
+            }),
+            ..ClientView::default()
         };
         let json_len = |client: &ClientView| serde_json::to_string_pretty(client).unwrap().len();
         let short = json_len(&client);

@@ -149,7 +149,8 @@ fn document() -> Value {
 
 #[test]
 fn the_published_schema_is_that_of_the_views() {
-    let (file, text) = ("docs/api.schema.json", format!("{:#}\n", document()));
+    let file = "docs/api.schema.json";
+    let text = format!("{:#}\n", document());
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(file, &text).unwrap();
     }

@@ -121,7 +121,7 @@ async fn every_metric_that_is_named_exists() {
     let contract = read("tests/fixtures/contract/metrics.txt");
     let known: BTreeSet<_> =
         scraped.chain(contract.lines()).filter_map(|line| line.split([' ', '{']).next()).collect();
-    let source = rust_text(&["src"]);
+    let source = rust_text(&["src", "crates"]);
     let mut missing = Vec::new();
     let mut seen = BTreeSet::new();
     for page in pages() {

@@ -164,9 +164,15 @@ impl Cleaner<'_> {
 
     /// Keeps source locations of this program and of libraries: `src/pool/actor.rs:12:5`, `tidegate::pool::actor`.
     fn code(&mut self, text: &str) -> String {
-        const CRATES: [&str; 8] = [
+        const CRATES: [&str; 14] = [
             "tidegate",
+            "tidegate_api",
+            "tidegate_brokers",
+            "tidegate_gossip",
+            "tidegate_relay",
+            "tidegate_runtime",
             "tidegate_tier",
+            "tidegate_tls",
             "tidegate_wire",
             "std",
             "core",

@@ -202,8 +202,13 @@ mod tests {
     fn every_word_of_a_log_message_is_known() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut files = Vec::new();
-        for folder in ["src", "crates/tier/src", "crates/wire/src"] {
-            sources(&root.join(folder), &mut files);
+        sources(&root.join("src"), &mut files);
+        for entry in std::fs::read_dir(root.join("crates")).unwrap() {
+            // The importer logs nothing.
+            let folder = entry.unwrap().path();
+            if !folder.ends_with("import") {
+                sources(&folder.join("src"), &mut files);
+            }
         }
         assert!(files.len() > 100, "{}", files.len());
         if std::env::var_os("UPDATE").is_some() {
