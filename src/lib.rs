@@ -37,22 +37,6 @@ pub mod pool;
 pub mod tls;
 // The types of the admin API.
 pub mod api;
-// Metrics, addresses of this host and of brokers, fault injection, priority of threads.
-pub mod dual_stack;
-pub mod faults;
-pub mod local_addresses;
-pub mod log;
-pub mod metrics;
-pub mod orders;
-mod priority;
 // Small modules that several layers need.
-pub mod client_class;
-pub mod clock;
-pub mod close_reason;
-mod encoding;
-pub mod error_chain;
 pub mod reactor;
 mod release;
-pub mod secret;
-pub mod tasks;
-pub mod units;

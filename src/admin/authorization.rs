@@ -1,13 +1,13 @@
 //! Authorization: bearer tokens, and protection against web pages in an operator's browser.
 
 use crate::config::{AdminSettings, AdminToken};
-use crate::secret::Secret;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, ORIGIN};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, Version};
 use std::net::{Ipv4Addr, Ipv6Addr};
+use tidegate_runtime::secret::Secret;
 
 /// The permissions of a request, given the configured tokens and the one it contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,6 @@
 //! Response bodies: a text, or a stream of events.
 
 use super::backend::AdminBackend;
-use crate::log::journal::Event;
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Bytes, Frame};
 use std::convert::Infallible;
@@ -10,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tidegate_runtime::log::journal::Event;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 pub(super) type ReplyBody = Either<Full<Bytes>, EventStream>;

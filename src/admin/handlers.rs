@@ -22,13 +22,13 @@ use crate::api::url::decoded;
 use crate::api::views::{DrainsView, PoolsView, StatusView};
 use crate::api::{clients, history, problems};
 use crate::config::AdminSettings;
-use crate::log::journal::Event;
-use crate::metrics;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, header};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tidegate_runtime::log::journal::Event;
+use tidegate_runtime::metrics;
 use tidegate_wire::network::InvalidNetwork;
 
 #[derive(Debug, PartialEq, Eq)]

@@ -10,9 +10,9 @@ use crate::api::member_request::MemberRequest;
 use crate::api::{clients, closing, events, history, problems};
 use crate::cluster::{Cluster, Inquiry, QueryPurpose, REPLY_BYTES_MAX};
 use crate::running::member_queries;
-use crate::tasks::Tasks;
 use serde_json::json;
 use std::sync::Arc;
+use tidegate_runtime::tasks::Tasks;
 use tokio::sync::{Semaphore, mpsc};
 
 /// Requests that are served at a time. Further ones wait in the cluster's queue.

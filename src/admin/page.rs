@@ -6,13 +6,13 @@
 //!
 //! `tests/page.rs` checks that the responses have every field that the page reads.
 
-use crate::close_reason::CloseReason;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::HeaderValue;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
+use tidegate_runtime::close_reason::CloseReason;
 
 const SOURCES: &str = concat!(
     "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<style>",

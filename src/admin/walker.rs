@@ -6,11 +6,11 @@
 use super::backend::{AdminBackend, WalkingBackend};
 use crate::api::client_query::ClientQuery;
 use crate::api::clients::ClientsView;
-use crate::priority;
 use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::{fmt, io};
+use tidegate_runtime::priority;
 use tokio::sync::{mpsc, oneshot};
 
 /// Jobs in each queue: one for each connection of the API, and as many for other members. Further requests wait for a place.

@@ -2,9 +2,9 @@
 
 use super::orders::MemberCountView;
 use super::url::{parse_query, set_once};
-use crate::units::parse_duration;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use tidegate_runtime::units::parse_duration;
 use tidegate_tier::orders::REASON_BYTES_MAX;
 use tidegate_wire::network::Network;
 

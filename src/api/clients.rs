@@ -8,15 +8,15 @@ use super::lenient::Lenient;
 use super::member_reply::ClientsReply;
 use super::members::{AnsweredView, MemberResponse, QueryScope};
 use super::url::{encoded, parse_query};
-use crate::units::parse_duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
+use tidegate_runtime::units::parse_duration;
 
 /// The valid query keys, for error messages.
-pub(crate) const QUERY: &str = "?tier&endpoint=&address=&user=&cn=&listener=&pool=&idle_over=&sort=bytes|age|rate|connects&limit=&cursor=";
+pub const QUERY: &str = "?tier&endpoint=&address=&user=&cn=&listener=&pool=&idle_over=&sort=bytes|age|rate|connects&limit=&cursor=";
 
 /// The path that finds a client on the whole tier. `is_id`: `selector` is a client id, even if it looks like an address.
 pub fn client_path(selector: &str, is_id: bool) -> String {
@@ -26,7 +26,7 @@ pub fn client_path(selector: &str, is_id: bool) -> String {
 }
 
 /// Parses a query; the error is the part that is not understood.
-pub(crate) fn parse(query: &str) -> Result<(QueryScope, ClientQuery), &str> {
+pub fn parse(query: &str) -> Result<(QueryScope, ClientQuery), &str> {
     let mut found = ClientQuery::default();
     let mut scope = QueryScope::default();
     parse_query(query, |key, value| {
@@ -67,7 +67,7 @@ pub(crate) fn rate_of(text: &str) -> Option<u32> {
 }
 
 /// Parses the query of a kick: `rate=N`, `id`. `None`: it is invalid.
-pub(crate) fn parse_kick(query: &str) -> Option<(QueryScope, Option<u32>)> {
+pub fn parse_kick(query: &str) -> Option<(QueryScope, Option<u32>)> {
     let (mut scope, mut rate) = (QueryScope::default(), None);
     parse_query(query, |key, value| {
         match (key, value) {
@@ -130,7 +130,7 @@ pub struct RefusalView {
 }
 
 /// Serializes the view and drops entries from the end until it fits. `None`: it never does.
-pub(crate) fn fitted(mut view: ClientsView, bytes_max: usize) -> Option<String> {
+pub fn fitted(mut view: ClientsView, bytes_max: usize) -> Option<String> {
     loop {
         let text = serde_json::to_string(&view).ok()?;
         if text.len() <= bytes_max {
@@ -251,7 +251,7 @@ pub struct EndView {
 }
 
 /// Appends the clients of other members in the requested order, and lists which members replied.
-pub(crate) fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> Value {
+pub fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> Value {
     busiest::merge(&mut own, others, query.limit);
     let mut members = Vec::new();
     let mut has_more = own["cursor"].is_string() || own["is_cut"] == true;
@@ -332,7 +332,7 @@ mod tests {
             to_client_bytes: 1 << 40,
             bytes_per_s: 1 << 20,
             instance: "lb-1".into(),
-            address: std::net::SocketAddr::from(([10, 0, 0, 5], 40_000)).into(),
+            address: SocketAddr::from(([10, 0, 0, 5], 40_000)).into(),
             protocol: Some("5.0".into()),
             session: Some("clean".into()),
             will: Some("none".into()),

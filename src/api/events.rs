@@ -3,9 +3,9 @@
 use super::member_reply::EventsReply;
 use super::members::{AnsweredView, MemberResponse, QueryScope};
 use super::url::parse_query;
-use crate::log::journal::Event;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tidegate_runtime::log::journal::Event;
 
 /// `GET /api/v1/events`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,7 @@ pub struct EventsView {
 pub struct EventView {
     /// What happened, and when.
     #[serde(flatten)]
+    #[cfg_attr(test, schemars(with = "super::schema::Event"))]
     pub event: Event,
     /// The instance where it happened.
     pub instance: String,
@@ -45,7 +46,7 @@ pub struct EventQuery {
 }
 
 /// `None`: the query is invalid.
-pub(crate) fn parse_events(query: &str) -> Option<(QueryScope, EventQuery)> {
+pub fn parse_events(query: &str) -> Option<(QueryScope, EventQuery)> {
     let mut scope = QueryScope::default();
     let (mut after, mut since, mut limit) = (0, 0, 100);
     parse_query(query, |key, value| {
@@ -67,13 +68,14 @@ pub(crate) fn parse_events(query: &str) -> Option<(QueryScope, EventQuery)> {
     Some((scope, query))
 }
 
-pub(crate) fn events(instance: &str, events: Vec<Event>) -> Value {
+/// The response with these events of one instance.
+pub fn events(instance: &str, events: Vec<Event>) -> Value {
     let named = |event| EventView { event, instance: instance.to_owned() };
     json!(EventsView { events: events.into_iter().map(named).collect(), ..EventsView::default() })
 }
 
 /// The same as text, without the oldest events if it is too long.
-pub(crate) fn fitted_events(instance: &str, mut kept: Vec<Event>, bytes_max: usize) -> String {
+pub fn fitted_events(instance: &str, mut kept: Vec<Event>, bytes_max: usize) -> String {
     let all = kept.len();
     loop {
         let mut response = events(instance, kept.clone());
@@ -87,7 +89,7 @@ pub(crate) fn fitted_events(instance: &str, mut kept: Vec<Event>, bytes_max: usi
 }
 
 /// Merges events by time, according to each instance's own clock.
-pub(crate) fn merge_events(mut own: Value, others: &[MemberResponse], limit: usize) -> Value {
+pub fn merge_events(mut own: Value, others: &[MemberResponse], limit: usize) -> Value {
     let mut members = Vec::new();
     for other in others {
         let (reply, status) = other.read_listed(|reply: &EventsReply| reply.is_cut);

@@ -2,10 +2,10 @@
 
 use super::members::{AnsweredView, MemberResponse, QueryScope};
 use super::url::parse_query;
-use crate::units::parse_duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
+use tidegate_runtime::units::parse_duration;
 
 /// The valid query keys, for error messages.
 pub(crate) const QUERY: &str = "?tier&span=1h&points=120";

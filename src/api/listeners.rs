@@ -1,11 +1,11 @@
 //! `GET /api/v1/listeners`
 
 use super::lenient::Lenient;
-use crate::close_reason::CloseReason;
-use crate::metrics::{ListenerCounts, VERSIONS};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use tidegate_runtime::close_reason::CloseReason;
+use tidegate_runtime::metrics::{ListenerCounts, VERSIONS};
 use tidegate_wire::websocket::UpgradeRefusal;
 
 /// `GET /api/v1/listeners`

@@ -12,9 +12,9 @@ use super::name::InstanceLevelQuery;
 use super::orders::ReloadOrder;
 use super::route::{OverrideQuery, Route};
 use super::url::encoded;
-use crate::units::format_duration;
 use hyper::Method;
 use std::fmt::{Display, Write as _};
+use tidegate_runtime::units::format_duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::network::Network;
 

@@ -3,11 +3,11 @@
 use super::name::InstanceLevelQuery;
 use super::url::{decoded, parse_query, set_once};
 use super::{bans, clients, history};
-use crate::units::parse_duration;
 use RouteAccess::{Delete, Open, Read, Write};
 use hyper::Method;
 use std::borrow::Cow;
 use std::time::Duration;
+use tidegate_runtime::units::parse_duration;
 use tidegate_tier::orders::EndpointOverride;
 use tidegate_tier::orders::resolve::OrderRequest;
 

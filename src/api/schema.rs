@@ -62,6 +62,20 @@ fn paths(generator: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {
 #[derive(JsonSchema)]
 struct ConfigView {}
 
+// The fields of `tidegate_runtime::log::journal::Event`, whose crate does not know `schemars`.
+#[derive(Default, JsonSchema)]
+#[serde(default)]
+pub(crate) struct Event {
+    /// Sequence number in this instance, from 1.
+    number: u64,
+    /// Unix milliseconds, by the instance's clock.
+    at_ms: u64,
+    /// "info", "warn", "error".
+    level: String,
+    /// Message and fields, as in the log.
+    text: String,
+}
+
 /// The schema describes what this release sends, which is always a known value.
 macro_rules! lenient {
     ($($known:ty => $schema:tt,)*) => {$(
@@ -155,5 +169,8 @@ fn the_published_schema_is_that_of_the_views() {
         std::fs::write(file, &text).unwrap();
     }
     let is_fresh = std::fs::read_to_string(file).unwrap() == text;
-    assert!(is_fresh, "{file} is outdated; run UPDATE=1 cargo test --lib api::schema");
+    assert!(
+        is_fresh,
+        "docs/api.schema.json is outdated; run UPDATE=1 cargo test -p tidegate-api schema"
+    );
 }

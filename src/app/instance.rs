@@ -6,7 +6,6 @@ use crate::admin;
 use crate::admin::instance::views;
 use crate::config::Config;
 use crate::listener::{WorkerSlot, Workers};
-use crate::metrics::{LiveCollector, LostLogLines, Metrics};
 use crate::name_server;
 use crate::pool::Pool;
 use crate::process::handover::OldProcess;
@@ -26,6 +25,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use tidegate_runtime::metrics::{LiveCollector, LostLogLines, Metrics};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -47,7 +47,9 @@ impl Instance {
     pub fn start(config: &Config, signals: Signals) -> Result<Self, StartError> {
         host::prepare(config);
         let metrics = Metrics::new(VERSION, COMMIT, &config.instance.name);
-        metrics.collector(Box::new(LiveCollector(|| LostLogLines(crate::log::lost_lines()))));
+        metrics.collector(Box::new(LiveCollector(|| {
+            LostLogLines(tidegate_runtime::log::lost_lines())
+        })));
         let worker_count = worker_count(config);
         let (file, handlers) = signals.into_parts();
         let handles_signals = handlers.is_some();

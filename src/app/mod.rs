@@ -12,10 +12,10 @@ pub use instance::Instance;
 pub use start::{Signals, StartError};
 
 use crate::config::LoadedConfig;
-use crate::log;
 use crate::process::{SignalHandlers, reload, sandbox, systemd};
 use crate::running::limits;
 use std::path::PathBuf;
+use tidegate_runtime::log;
 
 /// Runs one instance until it has drained after SIGTERM or SIGINT.
 pub fn run(loaded: &LoadedConfig, path: PathBuf, handlers: SignalHandlers) -> anyhow::Result<()> {

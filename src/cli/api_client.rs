@@ -14,8 +14,6 @@ use crate::api::url::encoded;
 use crate::api::views::{
     DrainsView, ErrorView, MembersView, PoolView, PoolsView, ReadinessView, ReloadView, StatusView,
 };
-use crate::secret::Secret;
-use crate::units::format_duration;
 use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
@@ -30,6 +28,8 @@ use std::io;
 use std::marker::PhantomData;
 use std::pin::pin;
 use std::time::Duration;
+use tidegate_runtime::secret::Secret;
+use tidegate_runtime::units::format_duration;
 use tidegate_tier::orders::resolve::OrderRequest;
 use tidegate_wire::network::Network;
 use tokio::net::TcpStream;

@@ -1,7 +1,7 @@
 //! Values on the command line that clap cannot check by itself.
 
-use crate::units::parse_duration;
 use std::time::Duration;
+use tidegate_runtime::units::parse_duration;
 use tidegate_tier::orders::REASON_BYTES_MAX;
 
 /// Why a value is invalid. clap puts the option and the value before the message.

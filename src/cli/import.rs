@@ -4,7 +4,6 @@
 
 use super::{CliError, counted, eprint_line, print_line};
 use crate::config::{self, Environment, LoadedConfig, System};
-use crate::encoding;
 use anyhow::Context as _;
 use clap::Args;
 use std::io;
@@ -12,6 +11,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use tidegate_import::{AddressList, ClosedListener, FileAccess, ImportError, ImportOutput};
+use tidegate_runtime::encoding;
 
 /// The name of the printed file in messages.
 const NAME: &str = "tidegate.toml";

@@ -7,12 +7,12 @@ use super::remote::{AdminArgs, terminal_safe};
 use super::service::{self, ServiceReload};
 use super::{CliError, print_line};
 use crate::api::views::{MemberView, ReloadView};
-use crate::error_chain::Chain;
 use anyhow::anyhow;
 use clap::Args;
 use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tidegate_runtime::error_chain::Chain;
 use tidegate_tier::members::view::{MemberState, is_old_process};
 
 /// How to reload.

@@ -10,9 +10,7 @@ use super::watch::WatchArgs;
 use crate::api::problems::ProblemsView;
 use crate::api::views::{ChangeView, OutageView, PoolView, ReadinessView, StatusView};
 use crate::config::{Config, differences};
-use crate::encoding;
 use crate::process::reload::needs_restart;
-use crate::secret::Secret;
 use anyhow::{Context as _, anyhow, bail};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ColorChoice};
@@ -22,6 +20,8 @@ use std::ffi::OsString;
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
+use tidegate_runtime::encoding;
+use tidegate_runtime::secret::Secret;
 
 /// The admin API if neither `--admin` nor [`ADMIN_VARIABLE`] is set.
 const ADMIN_DEFAULT: &str = "http://127.0.0.1:9090";

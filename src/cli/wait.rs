@@ -8,12 +8,12 @@ use super::remote::AdminArgs;
 use super::{counted, eprint_line, print_line};
 use crate::api::orders::OrderView;
 use crate::api::views::PoolsView;
-use crate::units::format_duration;
 use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
+use tidegate_runtime::units::format_duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -6,10 +6,10 @@
 use super::closer::Closer;
 use super::overdue::OverdueRule;
 use super::selection::Selector;
-use crate::clock::now;
 use crate::pool::{OnDown, Pool};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::now;
 use tidegate_tier::closing::down::{AskedHosts, overdue_endpoints};
 use tidegate_tier::closing::job::{JobCause, JobKey};
 use tidegate_tier::endpoint::EndpointId;

@@ -3,9 +3,9 @@
 
 use super::closer::{CloseJob, Closer};
 use super::selection::{Selection, Selector};
-use crate::clock::now;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::now;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase};
 use tidegate_tier::closing::stop::Stop;
 use tokio_util::sync::{CancellationToken, DropGuard};

@@ -2,8 +2,6 @@
 
 use super::closer::{CloseJob, Closer};
 use super::selection::{SelectedConnection, Selection};
-use crate::client_class::ClientClass;
-use crate::clock::now;
 use crate::config::NameServerSettings;
 use crate::running::pool_set::PoolSet;
 use crate::wills::Wills;
@@ -11,6 +9,8 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_runtime::client_class::ClientClass;
+use tidegate_runtime::clock::now;
 use tidegate_tier::closing::instances::{InstanceLeveller, InstanceLoads, InstanceObstacle};
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::members::view::{Member, MemberState};

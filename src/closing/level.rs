@@ -3,13 +3,13 @@
 
 use super::closer::{CloseJob, Closer};
 use super::selection::{SelectedConnection, Selection};
-use crate::client_class::ClientClass;
-use crate::clock::{now, wall_ms};
 use crate::pool::{EndpointReport, Policy, Pool, Zones};
 use crate::wills::Wills;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_runtime::client_class::ClientClass;
+use tidegate_runtime::clock::{now, wall_ms};
 use tidegate_tier::balance::level::{AffinityKey, EndpointLoad, preferred_endpoint};
 use tidegate_tier::closing::brake::{LevelBrake, LevelState, LevelStop};
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
@@ -259,7 +259,7 @@ fn among_members(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::SIMULATION_START;
+    use tidegate_runtime::clock::SIMULATION_START;
 
     #[tokio::test(start_paused = true)]
     async fn levelling_is_due_at_full_minutes_once_the_members_were_the_same_for_one() {

@@ -2,11 +2,11 @@
 
 use super::closer::{CloseJob, Closer, until_cancelled};
 use super::selection::{Selection, Selector};
-use crate::clock::now;
 use crate::listener::WorkerSlot;
 use crate::running::pools::RunningPool;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use tidegate_runtime::clock::now;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 
 /// Clients that are connecting to a broker are not counted for a moment, and a reload publishes its `drain.grace` after its pools.

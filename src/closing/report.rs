@@ -3,12 +3,12 @@
 use super::Closer;
 use super::selection::close_reason;
 use crate::api::closing::{ClosingMemberView, JobView, SessionsView};
-use crate::clock::now;
-use crate::metrics::{Collector, DescriptorEncoder, Families, LiveCollector, Metrics};
 use crate::wills::SessionsAway;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use tidegate_runtime::clock::now;
+use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families, LiveCollector, Metrics};
 use tidegate_tier::closing::job::{JobCause, JobPhase};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::view::{Member, MemberState};

@@ -1,12 +1,12 @@
 //! Finds the connections of a job in the workers' registries, and orders them closed.
 
 use super::Closer;
-use crate::close_reason::CloseReason;
 use crate::listener::WorkerSlot;
 use crate::pool::Pool;
 use crate::relay::{ChosenConnection, ConnectionView};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::job::JobCause;
 use tidegate_tier::endpoint::EndpointId;
 

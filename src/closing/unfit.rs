@@ -4,8 +4,8 @@ use super::closer::Closer;
 use super::overdue::OverdueRule;
 use super::selection::Selector;
 use super::vanished::occupancies;
-use crate::clock::now;
 use crate::pool::Pool;
+use tidegate_runtime::clock::now;
 use tidegate_tier::closing::job::{JobCause, JobKey};
 use tidegate_tier::closing::unfit::{
     EvacuationKind, UnfitObstacle, cut_off_to_empty, unfit_to_empty,

@@ -3,9 +3,9 @@
 use super::closer::Closer;
 use super::overdue::OverdueRule;
 use super::selection::Selector;
-use crate::clock::now;
 use crate::pool::{EndpointReport, Pool};
 use std::collections::BTreeMap;
+use tidegate_runtime::clock::now;
 use tidegate_tier::closing::job::{JobCause, JobKey};
 use tidegate_tier::closing::vanished::{
     EmptyingObstacle, Occupancy, emptying_obstacle, endpoints_to_empty,

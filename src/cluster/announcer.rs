@@ -121,9 +121,9 @@ fn log_members(before: &ClusterView, view: &ClusterView) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::now;
     use parking_lot::Mutex;
     use std::io;
+    use tidegate_runtime::clock::now;
     use tidegate_tier::members::view::Member;
     use tidegate_tier::members::view::MemberState::{Alive, Gone, Indirect, Lost};
 

@@ -10,7 +10,6 @@
 use super::datagram::{DatagramKind, RejectReason};
 use super::transport::ClusterTransport;
 use super::virtual_network::VirtualSocket;
-use crate::clock::{WallClock, unix_nanos};
 use chitchat::transport::{Socket, Transport};
 use chitchat::{
     ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable as _,
@@ -23,6 +22,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tidegate_runtime::clock::{WallClock, unix_nanos};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::Instant;

@@ -2,13 +2,13 @@
 //!
 //! To rotate keys, reload all members after each step: add the new key at the end, move it to the front, remove the old one.
 
-use crate::secret::Secret;
 use arc_swap::ArcSwap;
 use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chacha20::cipher::consts::U10;
 use std::sync::Arc;
+use tidegate_runtime::secret::Secret;
 
 /// Bytes of a key.
 pub const KEY_BYTES: usize = 32;

@@ -5,11 +5,11 @@ use super::error::ClusterError;
 use super::inquiry::ID_BYTES;
 use super::settings::Settings;
 use super::transport::{ClusterTransport, ReceiveState, SenderMismatch};
-use crate::clock::WallClock;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::WallClock;
 use tokio::time::Instant;
 
 /// How long to wait for replies after each of two attempts, because a datagram may be lost.

@@ -3,10 +3,10 @@
 use super::inquiry::InquiryReply;
 use crate::api::member_reply::StatusReply;
 use crate::api::member_request::MemberRequest;
-use crate::clock::now;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::now;
 use tidegate_tier::members::roster::{Attendance, SeedAddresses, SeedRoster};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::mpsc::{self, error::TryRecvError};

@@ -91,7 +91,8 @@ impl Seeds {
                 }
             }
             for (seed, index) in configured.iter().zip(0..) {
-                let looked_up_at = written_address(seed).is_none().then(crate::clock::now);
+                let looked_up_at =
+                    written_address(seed).is_none().then(tidegate_runtime::clock::now);
                 match resolve(&self.resolver, seed, LOOKUP_TIMEOUT).await {
                     Ok(addrs) => {
                         answers[index] = SeedAnswer { addrs, looked_up_at };

@@ -1,8 +1,8 @@
 //! The settings of the cluster.
 
-use crate::secret::Secret;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tidegate_runtime::secret::Secret;
 
 /// `[cluster]`
 #[derive(Clone, Debug, PartialEq)]

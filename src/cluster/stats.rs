@@ -1,10 +1,10 @@
 //! The cluster's metrics.
 
 use super::datagram::{DatagramKind, RejectReason};
-use crate::metrics::{Collector, DescriptorEncoder, Families};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
 use tidegate_tier::members::roster::{Attendance, SeedState};
 use tidegate_tier::members::view::{ClusterView, MemberState};
 use tokio::sync::watch;

@@ -12,14 +12,14 @@ use super::keyring::Keyring;
 use super::parts::{self, Assembler};
 use super::stats::ClusterStats;
 use super::virtual_network::VirtualSocket;
-use crate::clock::{WallClock, unix_ms};
-use crate::secret::Secret;
 use arc_swap::ArcSwapOption;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+use tidegate_runtime::clock::{WallClock, unix_ms};
+use tidegate_runtime::secret::Secret;
 use tidegate_tier::members::replay::{ReplayWindow, SenderSession};
 
 /// Requested receive buffer: 64 KB of noise at 10 000/s must not push out a whole gossip round.

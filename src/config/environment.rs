@@ -4,7 +4,6 @@
 //! do not exist yet.
 
 use crate::tls;
-use crate::units::format_size;
 use rustix::process::{Resource, getegid, geteuid, getgroups, getrlimit};
 use std::fs::Metadata;
 use std::io::{self, Read};
@@ -12,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use tidegate_runtime::units::format_size;
 
 /// The largest file that is read, in bytes. A bundle of several hundred CA certificates fits four times; a device file or
 /// a log that was named by mistake does not fill the memory.

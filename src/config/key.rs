@@ -4,12 +4,12 @@
 use super::parse;
 use super::table::ConfigTable;
 use super::value::{ConfigValue, REDACTED, unknown_word};
-use crate::units::{format_duration, format_size, parse_duration, parse_size};
 use serde::Serialize;
 use serde_json::Value as Json;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
+use tidegate_runtime::units::{format_duration, format_size, parse_duration, parse_size};
 use tidegate_wire::network::Network;
 use toml::de::DeValue;
 

@@ -33,11 +33,11 @@ pub use settings::{
     LogSettings, NameServerSettings, PoolConfig, TicketMode, TlsSettings,
 };
 
-use crate::encoding::{self, EncodingError};
 use context::{ConfigContext, Findings};
 use std::collections::BTreeSet;
 use std::path::Path;
 use table::ConfigTable;
+use tidegate_runtime::encoding::{self, EncodingError};
 use toml::de::DeTable;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -2,12 +2,12 @@
 
 use super::environment::Environment;
 use super::value::ConfigValue;
-use crate::encoding;
-use crate::secret::{Secret, SecretError};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tidegate_runtime::encoding;
+use tidegate_runtime::secret::{Secret, SecretError};
 use toml::de::DeValue;
 
 /// Longest name of an instance, pool or listener: it becomes a metric label and a gossip key.

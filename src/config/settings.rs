@@ -4,16 +4,16 @@ use crate::cluster;
 use crate::discovery;
 use crate::health;
 use crate::listener;
-use crate::log::LogFormat;
 use crate::pool;
 pub use crate::relay::AccessLog;
-use crate::secret::Secret;
 use crate::tls::{self, TicketKeys};
 use hickory_proto::rr::Name;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
+use tidegate_runtime::log::LogFormat;
+use tidegate_runtime::secret::Secret;
 use tidegate_tier::admission::violations::Settings as ViolationSettings;
 use tidegate_wire::dns::ZoneRecord;
 

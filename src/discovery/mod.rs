@@ -33,7 +33,7 @@ pub use settings::{DnsSettings, DnsSource, FixedEndpoint, NamedSource, Source};
 pub use status::{DiscoveryCollector, Status};
 
 use crate::discovery::published::{ENDPOINTS_MAX, PublishedEndpoints};
-use crate::tasks::Tasks;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::event::PoolEvent;
 use tokio::sync::{mpsc, watch};
 

@@ -21,7 +21,7 @@ impl ResolvConf {
     pub(super) fn parse(content: &[u8], host_name: &str) -> Self {
         let mut conf =
             Self { servers: Vec::new(), search: Vec::new(), ndots: 1, warnings: Vec::new() };
-        for line in crate::encoding::lines(&String::from_utf8_lossy(content)) {
+        for line in tidegate_runtime::encoding::lines(&String::from_utf8_lossy(content)) {
             let line = line.split(['#', ';']).next().unwrap_or_default();
             let mut words = line.split_whitespace();
             match words.next() {

@@ -1,12 +1,12 @@
 //! The status of a discovery task, and its metrics.
 
 use crate::discovery::answer::OUTCOMES;
-use crate::metrics::Families;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use tidegate_runtime::metrics::Families;
 use tidegate_tier::endpoint::Target;
 use tokio::sync::watch;
 use tokio::time::Instant;

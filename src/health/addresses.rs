@@ -1,9 +1,9 @@
 //! The probe of a broker with several addresses. It is as healthy as the best of them, which becomes the current one.
 
 use super::outcome::ProbeOutcome;
-use crate::dual_stack::{ATTEMPT_DELAY, BrokerAddresses};
 use std::net::SocketAddr;
 use std::pin::pin;
+use tidegate_runtime::dual_stack::{ATTEMPT_DELAY, BrokerAddresses};
 use tidegate_tier::event::ProbeResult;
 use tokio::time::timeout;
 
@@ -81,8 +81,8 @@ fn reach(found: Option<&(SocketAddr, ProbeOutcome)>) -> Reach {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dual_stack::DualStack;
     use std::time::Duration;
+    use tidegate_runtime::dual_stack::DualStack;
     use tidegate_tier::dual_stack::FamilySelection;
     use tidegate_tier::endpoint::{EndpointId, Target};
     use tidegate_tier::health::snapshot::PoolSnapshot;

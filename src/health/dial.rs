@@ -2,10 +2,10 @@
 
 use super::outcome::{CONNECT, ProbeError};
 use super::{ProbeTls, ProxyHeader, Settings};
-use crate::local_addresses;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
+use tidegate_runtime::local_addresses;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::proxy_protocol::{Header, Tlvs, encode_v1, encode_v2, v2_local};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

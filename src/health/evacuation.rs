@@ -6,10 +6,10 @@
 use super::LoadSettings;
 use super::load::query_json;
 use super::login::SecretRenewal;
-use crate::dual_stack::DualStack;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::dual_stack::DualStack;
 use tidegate_tier::closing::unfit::EvacuationKind;
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::health::snapshot::PoolSnapshot;

@@ -8,7 +8,6 @@ use super::dial::{ConnectOptions, ProbeDeadline};
 use super::http::{RequestOptions, request};
 use super::login::{Login, SecretRenewal};
 use super::outcome::ProbeError;
-use crate::dual_stack::DualStack;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::header::AUTHORIZATION;
@@ -16,6 +15,7 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::dual_stack::DualStack;
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::health::slowness::BrokerLoad;
 use tidegate_tier::health::snapshot::PoolSnapshot;
@@ -278,7 +278,7 @@ fn add_samples(lines: &[u8], name: &str, sum: &mut Option<f64>) {
 mod tests {
     use super::super::testing::FakeEndpoint;
     use super::*;
-    use crate::secret::Secret;
+    use tidegate_runtime::secret::Secret;
 
     /// Returns the load request that a broker receives, and the result for its `response`.
     async fn exchange(

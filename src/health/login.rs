@@ -2,13 +2,13 @@
 //!
 //! The file with the secret is read again before each round of requests, so a renewed secret needs no reload.
 
-use crate::encoding;
-use crate::secret::Secret;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::HeaderValue;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tidegate_runtime::encoding;
+use tidegate_runtime::secret::Secret;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 

@@ -17,8 +17,8 @@
 use super::dial::{ConnectOptions, ProbeDeadline};
 use super::mqtt_connection::MqttConnection;
 use super::outcome::{ProbeError, ProbeOutcome};
-use crate::secret::Secret;
 use std::time::Duration;
+use tidegate_runtime::secret::Secret;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ProbeResult;
 use tidegate_tier::health::probe_sharing::endpoint_key;

@@ -4,10 +4,10 @@ use super::dial::{ConnectOptions, ProbeDeadline};
 use super::http::HttpProbe;
 use super::outcome::ProbeOutcome;
 use super::{MqttLogin, Probe, Settings, addresses, http, mqtt, tcp};
-use crate::dual_stack::DualStack;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tidegate_runtime::dual_stack::DualStack;
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::ProbeResult;
 

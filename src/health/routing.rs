@@ -4,12 +4,12 @@
 
 use super::Settings;
 use super::routing_session::{ProbeSession, SessionEvent, SessionOrder, SessionReport};
-use crate::clock::now;
-use crate::dual_stack::DualStack;
-use crate::tasks::Tasks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::now;
+use tidegate_runtime::dual_stack::DualStack;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::probe_sharing::endpoint_key;

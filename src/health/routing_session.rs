@@ -7,9 +7,9 @@ use super::mqtt;
 use super::mqtt_connection::MqttConnection;
 use super::outcome::ProbeError;
 use super::{RoutingSettings, Settings};
-use crate::dual_stack::DualStack;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::dual_stack::DualStack;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::routing::{ProbeObstacle, ROUNDS_OUTSIDE};
 use tidegate_wire::mqtt::pub_sub::{

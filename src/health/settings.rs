@@ -160,7 +160,7 @@ pub struct MqttLogin {
     /// `username`
     pub username: Option<String>,
     /// `password`, `password_file` or `${ENV}`; never printed.
-    pub password: Option<crate::secret::Secret>,
+    pub password: Option<tidegate_runtime::secret::Secret>,
 }
 
 /// `pools.NAME.health.routing`

@@ -5,11 +5,11 @@
 
 use super::limits::AdmittedConnection;
 use super::refusals::RefusalLog;
-use crate::close_reason::CloseReason;
 use crate::relay::{AcceptedConnection, ConnectionRegistry, ListenerContext, WorkerInbox};
 use arc_swap::ArcSwap;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
+use tidegate_runtime::close_reason::CloseReason;
 
 /// What the connections of a listener share, per worker. Replaced when the settings change; existing connections keep the old ones.
 pub type Contexts = Arc<ArcSwap<Vec<Arc<ListenerContext>>>>;

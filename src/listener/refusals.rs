@@ -1,12 +1,12 @@
 //! Counts refused connections, and logs some of them.
 
-use crate::close_reason::CloseReason;
-use crate::log::limiter::{LimitedEvent, LogLimiter, SPAN};
 use crate::reactor::background::Background;
 use crate::relay::{AccessLog, ConnectionOrigin, ListenerContext};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tidegate_runtime::close_reason::CloseReason;
+use tidegate_runtime::log::limiter::{LimitedEvent, LogLimiter, SPAN};
 use tidegate_tier::admission::violations::TargetPool;
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -1,11 +1,11 @@
 //! Binds one socket per worker to the same port, so that the kernel spreads new connections without a shared queue.
 
 use super::settings::Settings;
-use crate::local_addresses;
 use crate::relay;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use tidegate_runtime::local_addresses;
 
 /// A listener's address cannot be bound.
 #[derive(Debug, thiserror::Error)]

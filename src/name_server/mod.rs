@@ -13,14 +13,14 @@ pub(crate) use publisher::NameSources;
 pub use sockets::NameBindError;
 pub(crate) use sockets::{NameSocket, prepare};
 
-use crate::metrics::{Collector, DescriptorEncoder, Families};
 use crate::running::name_exchange::NameExchange;
-use crate::tasks::Tasks;
 use publisher::Publisher;
 use server::{QueryCounts, ServerThread, ZoneReceiver};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::{fmt, io};
+use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::name::answer::Standing;
 use tidegate_wire::dns::DnsOutcome;
 

@@ -2,11 +2,9 @@
 
 use super::server::{ServedZone, ZoneReceiver};
 use super::{reach, state_query};
-use crate::clock::now;
 use crate::cluster::Seed;
 use crate::config::{Config, NameServerSettings};
 use crate::listener::ConnectionLimit;
-use crate::metrics::Metrics;
 use crate::running::active_config::ConfigReceiver;
 use crate::running::phase::PhaseReceiver;
 use crate::running::pool_set::PoolSet;
@@ -16,6 +14,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_runtime::clock::now;
+use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::members::view::MemberState;
 use tidegate_tier::name::answer::{NameAnswer, NameMember, Standing};
 use tidegate_tier::name::reach::ReachChecks;

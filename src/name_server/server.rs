@@ -2,7 +2,6 @@
 //! so a flood delays no gossip, probe or message.
 
 use super::sockets::NameSocket;
-use crate::clock::now;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
@@ -12,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
+use tidegate_runtime::clock::now;
 use tidegate_tier::admission::SourceKey;
 use tidegate_tier::admission::reply_limit::ReplyLimit;
 use tidegate_wire::dns::{self, DnsOutcome, DnsTransport, DnsZone, QUERY_BYTES_MAX};
@@ -65,7 +65,7 @@ impl ServerThread {
         let run = move || match register(sockets) {
             Ok((runtime, sockets)) => {
                 report.send(Ok(())).ok();
-                crate::priority::lower_by(NICENESS);
+                tidegate_runtime::priority::lower_by(NICENESS);
                 let serving = stopped.run_until_cancelled(serve(sockets, zone, counts));
                 LocalSet::new().block_on(&runtime, serving);
             }

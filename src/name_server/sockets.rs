@@ -1,11 +1,11 @@
 //! The sockets of the name server. They outlive reloads and pass to the process that takes over, so queries wait and are never refused.
 
 use crate::config::Config;
-use crate::local_addresses;
 use socket2::SockRef;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
+use tidegate_runtime::local_addresses;
 
 /// Room for the queries of some hundred milliseconds without CPU. The kernel caps it at `net.core.rmem_max`.
 const RECEIVE_BUFFER_BYTES: usize = 1 << 20;

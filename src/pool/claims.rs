@@ -3,11 +3,11 @@
 
 use super::Pool;
 use super::turns::PickOutcome;
-use crate::clock::now;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::now;
 use tidegate_tier::balance::{ClaimedClients, PickRefusal};
 use tidegate_tier::members::timing::CLAIM_WAIT;
 use tokio::sync::{Notify, oneshot};

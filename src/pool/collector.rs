@@ -1,11 +1,11 @@
 //! The metrics of the pools, read at the scrape. An endpoint that is gone has no series.
 
 use super::{EndpointReport, Pool, comparable};
-use crate::local_addresses;
-use crate::metrics::{Collector, DescriptorEncoder, Families};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use tidegate_runtime::local_addresses;
+use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
 use tidegate_tier::balance::ClaimedClients;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::health::snapshot::EndpointState;

@@ -1,9 +1,9 @@
 //! Finds endpoints that are slower, busier or more loaded than the others of their pool, from their replies to clients.
 
-use crate::clock::now;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
+use tidegate_runtime::clock::now;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::slowness::{BrokerLoad, ShareChange, ShareFactor, Slowness};

@@ -2,13 +2,13 @@
 //! cut off from a cluster still serves clients. The decisions are in `tidegate_tier::health::fallback`.
 
 use super::Pool;
-use crate::clock::now;
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+use tidegate_runtime::clock::now;
 use tidegate_tier::event::ClientKey;
 use tidegate_tier::health::fallback::{FallbackPhase, FallbackState, FallbackTimes, PoolHealth};
 use tidegate_tier::health::unserved::{ClientRequest, REPORT_INTERVAL, UnservedCause};

@@ -10,8 +10,6 @@ use super::source_limiter::SourceLimiter;
 use super::sources::{Lease, SourceAddresses};
 use super::turns::Turns;
 use super::{ClientIdConflicts, Fallback, PickContext, PickReason, Settings, Slot, Zones};
-use crate::dual_stack::DualStack;
-use crate::tasks::Tasks;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +18,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+use tidegate_runtime::dual_stack::DualStack;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::balance::{Picker, PickerSettings};
 use tidegate_tier::closing::unfit::EvacuationKind;
 use tidegate_tier::endpoint::EndpointId;
@@ -104,7 +104,12 @@ impl Pool {
         client: IpAddr,
         client_id: Option<&str>,
     ) {
-        self.served.lock().record_refusal(credentials, client, client_id, crate::clock::now());
+        self.served.lock().record_refusal(
+            credentials,
+            client,
+            client_id,
+            tidegate_runtime::clock::now(),
+        );
     }
 
     /// Whether the brokers accept what this instance sends them.
@@ -115,7 +120,7 @@ impl Pool {
     /// A broker has read a CONNECT and closed. Returns whether it has refused only this client: see [`PoolService::judge_close`].
     pub fn judge_close(&self, address: IpAddr, login: &str) -> bool {
         let has_clients = self.source_limiter.has_clients();
-        self.service.lock().judge_close(address, login, has_clients, crate::clock::now())
+        self.service.lock().judge_close(address, login, has_clients, tidegate_runtime::clock::now())
     }
 
     /// Since when no client gets through to any endpoint, and the last failure.
@@ -301,7 +306,7 @@ impl Pool {
     pub fn remember(&self, client: IpAddr, client_id: Option<&str>) {
         self.intake.remember(client, client_id);
         self.handshakes.remember(client, None);
-        self.served.lock().record_departure(client, client_id, crate::clock::now());
+        self.served.lock().record_departure(client, client_id, tidegate_runtime::clock::now());
     }
 
     /// Number of clients that wait for a budget, and of those refused since the start. `None`: there is no budget.

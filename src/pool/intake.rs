@@ -91,7 +91,7 @@ impl Intake {
         }
         let mut state = self.state.lock();
         let state = state.as_mut()?;
-        let done = work(state, crate::clock::now());
+        let done = work(state, tidegate_runtime::clock::now());
         self.waiting.store(state.admission_queue.waiting(), Relaxed);
         Some(done)
     }
@@ -247,8 +247,8 @@ fn log_storm(pool: &str, of: &str, event: StormEvent) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::now;
     use std::sync::Arc;
+    use tidegate_runtime::clock::now;
     use tokio::task::JoinSet;
 
     const SETTINGS: Budget = Budget {

@@ -5,12 +5,12 @@
 //! replied.
 
 use super::Pool;
-use crate::clock::now;
 use parking_lot::Mutex;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::now;
 use tidegate_tier::balance::{SILENT_AFTER, WAIT_MAX};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::PoolEvent;

@@ -3,12 +3,12 @@
 use super::late_answers::LeftConnect;
 use super::sources::{self, Lease};
 use super::{PickReason, Pool};
-use crate::clock::now;
 use parking_lot::MutexGuard;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_runtime::clock::now;
 use tidegate_tier::balance::{Pick, PickContext, Picker, SlotKey};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure, PoolEvent};

@@ -3,10 +3,10 @@
 //! Each listener defines its limits and what a source is. Members only exchange the few sources with so much usage that it matters to the
 //! others (`tidegate_tier::admission`). Without limits nothing is allocated.
 
-use crate::clock::now;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+use tidegate_runtime::clock::now;
 use tidegate_tier::admission::rates::SLOTS;
 use tidegate_tier::admission::{
     OpenConnections, OpenLimit, SourceRateLimit, SourceRates, TopSource,

@@ -3,12 +3,12 @@
 
 use super::claims::ClaimedPick;
 use super::{Pool, Slot};
-use crate::clock::now;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tidegate_runtime::clock::now;
 use tidegate_tier::balance::{Pick, SlotKey, Ticket, Turn};
 use tidegate_tier::endpoint::EndpointId;
 use tokio::sync::Notify;

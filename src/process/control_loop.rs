@@ -12,7 +12,7 @@ use super::upgrade::upgrader::Upgrader;
 use super::watch::certificates;
 use crate::api::orders::ReloadOrder;
 use crate::running::active_config::ReloadRequest;
-use crate::tasks::{TaskThread, Tasks};
+use tidegate_runtime::tasks::{TaskThread, Tasks};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

@@ -34,7 +34,7 @@ impl Host {
     pub fn read() -> Self {
         Self {
             descriptors: getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
-            local_ports: crate::local_addresses::ports(),
+            local_ports: tidegate_runtime::local_addresses::ports(),
             somaxconn: setting("net/core/somaxconn"),
             syn_backlog: setting("net/ipv4/tcp_max_syn_backlog"),
             tracked_max: setting("net/netfilter/nf_conntrack_max"),

@@ -10,7 +10,6 @@ use crate::listener::{
     self, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts, ListCollector,
     ListError, ListenerLimits, Settings, WorkerSlot, Workers,
 };
-use crate::metrics::{LiveCollector, Metrics};
 use crate::relay::{AbuseTracker, ListenerContext, MigratedConnection};
 use crate::running::contexts::ContextDependencies;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
@@ -21,6 +20,7 @@ use arc_swap::ArcSwap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use tidegate_runtime::metrics::{LiveCollector, Metrics};
 use tokio_util::sync::CancellationToken;
 
 /// Why a listener cannot start.

@@ -3,16 +3,16 @@
 use super::host::HostFinding;
 use crate::api::member_reply::StatusReply;
 use crate::api::member_request::MemberRequest;
-use crate::clock::system_clock;
 use crate::cluster::{self, Seed, SeedError};
 use crate::config::Config;
 use crate::discovery::Resolver;
-use crate::error_chain::Chain;
 use crate::running::cluster_link::seed_resolver;
 use arc_swap::ArcSwap;
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
+use tidegate_runtime::clock::system_clock;
+use tidegate_runtime::error_chain::Chain;
 
 /// A greater difference between clocks is reported with advice. From 30 s on, the other members ignore an instance that starts.
 const SKEW_MAX_MS: u64 = 1000;

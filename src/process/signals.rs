@@ -1,9 +1,9 @@
 //! The signals of the process. Their handlers are installed before anything else, because by default each of them ends the process. A
 //! signal that arrives during the start waits until the control thread reads it.
 
-use crate::tasks::Tasks;
 use std::io;
 use std::time::Duration;
+use tidegate_runtime::tasks::Tasks;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::timeout;

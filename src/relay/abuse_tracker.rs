@@ -1,10 +1,10 @@
 //! Reports how connections end to `tidegate_tier::admission::violations`, and passes on which sources to ban.
 
-use crate::close_reason::CloseReason;
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::admission::reported_violations::ReportedViolations;
 use tidegate_tier::admission::violations::{
     BanVerdict, Settings, TargetPool, ViolationKind, Violations,

@@ -1,9 +1,9 @@
 //! The limits that a connection counts towards, as far as they depend on what the client sends.
 
-use crate::close_reason::CloseReason;
 use crate::wills::BoxedPermit;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt;
 
 /// A permit for a connection of a listener; dropping it returns it.

@@ -5,11 +5,11 @@
 //! (`HeavyKeeper`, USENIX ATC 2018). So counts are never too high, and ten thousand clients that connect once displace no frequent one.
 
 use crate::api::client_query::{ID_BYTES, NAME_BYTES, beginning};
-use crate::close_reason::CloseReason;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use strum::IntoStaticStr;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::network::Network;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

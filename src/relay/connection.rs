@@ -4,9 +4,6 @@ use super::host_watch::HostWatch;
 use super::identity::{ClientNames, NameField};
 use super::worker_clock::WorkerClock;
 use crate::api::client_query::ID_BYTES;
-use crate::client_class::ClientClass;
-use crate::close_reason::CloseReason;
-use crate::metrics::Tally;
 use crate::pool::{PickContext, PickReason};
 use crate::reactor::Side;
 use crate::reactor::readiness::SocketReadiness;
@@ -22,6 +19,9 @@ use std::sync::atomic::{
 use std::sync::{Arc, OnceLock};
 use std::task::Wake;
 use std::time::{Duration, Instant};
+use tidegate_runtime::client_class::ClientClass;
+use tidegate_runtime::close_reason::CloseReason;
+use tidegate_runtime::metrics::Tally;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::rules::ClientFacts;
@@ -571,7 +571,7 @@ mod tests {
         let reactor = Arc::new(Reactor::new().unwrap());
         let [before, after] = [0, 1].map(|key| {
             let waker = Waker { reactor: Arc::clone(&reactor), key };
-            let (peer, now) = (([127, 0, 0, 1], 1883).into(), crate::clock::now());
+            let (peer, now) = (([127, 0, 0, 1], 1883).into(), tidegate_runtime::clock::now());
             Connection::new(waker, Arc::default(), peer, now, &WorkerClock::default())
         });
         assert!(before.order_close(CloseReason::Drained));

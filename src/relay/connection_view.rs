@@ -2,13 +2,13 @@
 
 use super::connection::{Connection, ConnectionOrigin, Details, FailedAttempt, TlsVersion};
 use super::worker_clock::WorkerClock;
-use crate::client_class::ClientClass;
-use crate::close_reason::CloseReason;
 use crate::pool::{PickContext, PickReason};
 use crate::wills::Wills;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_runtime::client_class::ClientClass;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::rules::ClientFacts;
 use tidegate_tier::wills::ClientKeys;
@@ -58,7 +58,7 @@ pub(super) struct ViewTime {
 
 impl ViewTime {
     pub(super) fn read(clock: &WorkerClock) -> Self {
-        Self { now: crate::clock::now(), tick: clock.now() }
+        Self { now: tidegate_runtime::clock::now(), tick: clock.now() }
     }
 
     /// Shows a connection to `visitor`, under the lock of its details.

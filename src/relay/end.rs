@@ -1,6 +1,6 @@
 //! How a connection has ended.
 
-use crate::close_reason::CloseReason;
+use tidegate_runtime::close_reason::CloseReason;
 
 #[derive(Debug)]
 pub(super) struct ConnectionEnd {

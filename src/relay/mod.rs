@@ -6,7 +6,7 @@
 //! `migration` moves one to another process.
 //!
 //! Invariants: a connection is one state machine. While idle it holds nothing but its struct. Every end has one
-//! [`CloseReason`](crate::close_reason::CloseReason), counted and logged in `guard::ConnectionGuard` only.
+//! [`CloseReason`](tidegate_runtime::close_reason::CloseReason), counted and logged in `guard::ConnectionGuard` only.
 
 mod abuse_tracker;
 mod access_log;

@@ -3,9 +3,9 @@
 //! There is one record per source, so a flood from one address takes one entry. A record is kept until ten minutes after the last refusal.
 //! If all entries of a row are in use, a new source is not recorded.
 
-use crate::close_reason::CloseReason;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::admission::source_table::SourceTable;
 use tidegate_tier::admission::{Prefixes, SourceKey};
 use tidegate_wire::network::Network;

@@ -6,8 +6,6 @@ use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQu
 use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
 use super::migration::{MigratedConnection, MigrationGuard};
 use super::worker_clock::WorkerClock;
-use crate::close_reason::CloseReason;
-use crate::priority::{CONTROL_THREAD, give_way};
 use crate::reactor::Reactor;
 use crate::reactor::waker::Waker;
 use crate::relay::busiest::{self, BusiestClients, ConnectStats, EndedConnection};
@@ -20,6 +18,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use tidegate_runtime::close_reason::CloseReason;
+use tidegate_runtime::priority::{CONTROL_THREAD, give_way};
 use tidegate_tier::wills::ClientKeys;
 use tidegate_wire::network::Network;
 use tokio::sync::mpsc::{self, error::TrySendError};
@@ -503,7 +503,7 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::now;
+    use tidegate_runtime::clock::now;
 
     const COUNT: u16 = 200;
 

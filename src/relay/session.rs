@@ -16,13 +16,13 @@ use super::guard::ConnectionGuard;
 use super::inbox::AdoptedConnection;
 use super::migration::MigratedConnection;
 use super::socket::Socket;
-use crate::close_reason::CloseReason;
 use crate::reactor::Side;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::DISCONNECT;
 use tokio::time::Instant;
 

@@ -3,8 +3,6 @@
 //! Its operations take no waker, because the event loop polls a connection for every event of its sockets.
 
 use super::connection::Connection;
-use crate::faults::{self, SystemCall};
-use crate::local_addresses;
 use crate::reactor::readiness::SocketReadiness;
 use crate::reactor::{EventToken, Side};
 use rustix::io::Errno;
@@ -15,6 +13,8 @@ use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::task::{Poll, ready};
+use tidegate_runtime::faults::{self, SystemCall};
+use tidegate_runtime::local_addresses;
 
 #[derive(Debug)]
 pub(crate) struct Socket {

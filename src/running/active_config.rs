@@ -3,12 +3,12 @@
 use super::fingerprint::fingerprint;
 use crate::api::orders::ReloadOrder;
 use crate::api::views::ReloadView;
-use crate::clock::now;
 use crate::config::Config;
-use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Instant;
+use tidegate_runtime::clock::now;
+use tidegate_runtime::metrics::{self, DescriptorEncoder, Families, Metrics};
 use tokio::sync::{oneshot, watch};
 
 #[derive(Debug)]

@@ -6,21 +6,21 @@ use super::orders::cluster_updates;
 use super::pool_set::PoolSet;
 use super::pools::{RunningPool, SharedResolver};
 use super::tier::Tier;
-use crate::clock::system_clock;
 use crate::cluster::{
     self, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide, PublishedAddresses,
     RejectReason, Seed, SeedError, SeedResolver,
 };
-use crate::orders::Orders;
 use crate::pool::Pool;
 use crate::relay::AbuseTracker;
 use crate::release::{COMMIT, VERSION};
-use crate::tasks::Tasks;
 use crate::wills::Wills;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
+use tidegate_runtime::clock::system_clock;
+use tidegate_runtime::orders::Orders;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::members::own_record::PoolReport;
 
 /// The parts of an instance that exchange their state with the other members.

@@ -4,7 +4,6 @@
 use super::pool_set::Pools;
 use crate::config::Config;
 use crate::listener::{ListenerProtocol, Settings, WorkerSlot};
-use crate::metrics::Metrics;
 use crate::pool::Pool;
 use crate::relay::{
     AbuseTracker, ConnectionOrigin, LEGACY_RULE, ListenerContext, MqttRules, SniRoutes,
@@ -13,6 +12,7 @@ use crate::relay::{
 use crate::tls::Store;
 use crate::wills::Wills;
 use std::sync::Arc;
+use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::rules::Rule;
 
 /// What the contexts of all listeners have in common.

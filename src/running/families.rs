@@ -1,8 +1,8 @@
 //! Passes discovery's answers to a pool with one endpoint for each broker, by the rules of [`FamilySelection`].
 
 use crate::pool::Pool;
-use crate::tasks::Tasks;
 use std::sync::Arc;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::dual_stack::FamilySelection;
 use tidegate_tier::event::PoolEvent;
 use tokio::sync::mpsc;

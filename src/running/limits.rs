@@ -3,13 +3,13 @@
 use super::memory::Memory;
 use crate::config::{self, Config};
 use crate::listener::{ConnectionLimit, LimitSettings};
-use crate::metrics::{Collector, DescriptorEncoder, Families};
 use crate::relay::BufferBudget;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fmt;
 use std::sync::Arc;
+use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
 
 /// The limits and their current use. Clones share them.
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ impl Collector for ResourceLimits {
             (
                 "tidegate_local_ports",
                 "Local ports, the maximum number of connections to one broker from one address",
-                crate::local_addresses::ports() as usize,
+                tidegate_runtime::local_addresses::ports() as usize,
             ),
         ];
         for (name, help, value) in rows {

@@ -1,8 +1,8 @@
 //! Tracks since when a pool has had no endpoint that is up, for the status of the instance. The pool's actor logs outages.
 
 use crate::pool::Pool;
-use crate::tasks::Tasks;
 use std::sync::Arc;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, PoolSnapshot};
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -3,10 +3,10 @@
 //! names are resolved later. Loops through another instance are not detected, because its listeners are not known here.
 
 use crate::config::{Environment, System};
-use crate::tasks::Tasks;
 use arc_swap::ArcSwap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::event::PoolEvent;
 use tokio::sync::mpsc;
 

@@ -5,12 +5,12 @@ use super::name_exchange::NameExchange;
 use super::pools::RunningPool;
 use crate::discovery::DiscoveryCollector;
 use crate::health::ProbeCollector;
-use crate::metrics::{LiveCollector, Metrics};
 use crate::pool::{Pool, PoolCollector};
 use crate::wills::{WillCollector, Wills};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use tidegate_runtime::metrics::{LiveCollector, Metrics};
 
 /// Clones share the list.
 #[derive(Clone, Debug, Default)]

@@ -1,8 +1,8 @@
 //! The tier as this instance sees it. `cluster_link` joins it, and connects the pools with it.
 
 use crate::cluster::Cluster;
-use crate::orders::Orders;
 use std::sync::Arc;
+use tidegate_runtime::orders::Orders;
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::watch;
 

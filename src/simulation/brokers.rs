@@ -2,7 +2,6 @@
 
 use super::devices::{Change, Device, Feed};
 use super::threads::{Ms, now_ms};
-use crate::close_reason::CloseReason;
 use crate::wills::HeldSocket;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::down::{HostReading, Unacknowledged};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::mqtt::DISCONNECT;

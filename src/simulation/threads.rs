@@ -3,9 +3,6 @@
 //! tokio's own scheduler can neither stall a thread nor charge it for work, and a `watch` channel wakes its readers in a random order. So
 //! the tasks are polled here, in an order that depends on the seed alone. tokio only keeps the timers, to the millisecond.
 
-use crate::clock::{SIMULATION_START, now};
-use crate::priority::SIMULATED_PAUSE;
-use crate::tasks::TaskRunner;
 use parking_lot::Mutex;
 use slab::Slab;
 use std::cell::Cell;
@@ -16,6 +13,9 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
+use tidegate_runtime::clock::{SIMULATION_START, now};
+use tidegate_runtime::priority::SIMULATED_PAUSE;
+use tidegate_runtime::tasks::TaskRunner;
 use tokio::sync::oneshot;
 
 /// Milliseconds since the start of the simulation.

@@ -2,7 +2,6 @@
 
 use super::testing::{Ca, IN_2027, MemoryFolder, connect, pair, settings, with_client_ca};
 use super::{ClientAuth, ServerSettings, Store, TicketKeys, session_value};
-use crate::secret::Secret;
 use rustls::client::{Resumption, Tls12Resumption};
 use rustls::crypto::aws_lc_rs;
 use rustls::server::StoresServerSessions;
@@ -10,6 +9,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, HandshakeKind, SupportedProtocolVersion};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use tidegate_runtime::secret::Secret;
 
 /// Tickets in both versions, and session ids.
 const MODES: [(&SupportedProtocolVersion, Tls12Resumption); 3] = [

@@ -1,8 +1,8 @@
 //! The TLS configuration of a listener.
 
-use crate::secret::Secret;
 use rustls::{CipherSuite, NamedGroup};
 use std::path::PathBuf;
+use tidegate_runtime::secret::Secret;
 
 /// `listeners.tls`
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,6 @@ use super::files::{FileDigests, TlsFiles, validity};
 use super::identity::TlsIdentity;
 use super::settings::{ServerSettings, TicketKeys};
 use super::upstream::{OutboundSettings, OutboundTls};
-use crate::metrics::{self, DescriptorEncoder, Families};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustls::{ServerConfig, SignatureAlgorithm};
@@ -16,6 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::SystemTime;
+use tidegate_runtime::metrics::{self, DescriptorEncoder, Families};
 use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::state::{TlsError, TlsState};
 

@@ -8,7 +8,6 @@ use super::clients::trust::{ClientTrust, Fingerprint, SessionExpiry};
 use super::session_value;
 use super::settings::TicketKeys;
 use super::subject::hexadecimal;
-use crate::secret::Secret;
 use arc_swap::ArcSwap;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::hkdf;
@@ -19,6 +18,7 @@ use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use tidegate_runtime::secret::Secret;
 
 /// Stored sessions of TLS 1.2 clients that only support session ids; rustls' own default.
 const SESSIONS_KEPT: usize = 256;

@@ -1,9 +1,9 @@
 //! The metrics of held wills.
 
 use super::Wills;
-use crate::metrics::{Collector, DescriptorEncoder, Families};
 use std::fmt;
 use std::sync::Arc;
+use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
 use tidegate_tier::wills::table::WillCounts;
 
 /// The counts of each pool at one moment.

@@ -6,10 +6,10 @@
 use super::handle::ComebackSource;
 use super::request::FoundClient;
 use super::{RELEASE_TIMEOUT, Wills, lookup};
-use crate::clock::now;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_runtime::clock::now;
 use tidegate_tier::wills::table::EntryNumber;
 use tidegate_tier::wills::{HoldEnding, WillKey};
 use tokio::sync::Semaphore;
@@ -194,9 +194,9 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tasks::Tasks;
     use crate::wills::{Settings, WillHost};
     use std::task::{Context, Poll, Waker};
+    use tidegate_runtime::tasks::Tasks;
     use tidegate_tier::wills::{ClientKeys, ClosedClient};
     use tokio::sync::mpsc;
     use tokio::time::advance;

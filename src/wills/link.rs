@@ -7,7 +7,6 @@
 use super::Wills;
 use super::handle::{ComebackRequest, QUEUED_MAX};
 use super::request::AgedComeback;
-use crate::clock::now;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -16,6 +15,7 @@ use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use tidegate_runtime::clock::now;
 use tidegate_tier::wills::table::{EntryNumber, KeyChange, Recognition};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, Lines,

@@ -2,13 +2,13 @@
 
 use super::Membership;
 use super::request::{FoundClient, WANTS_CONNECTIONS, WillRequest, age_ms};
-use crate::clock::now;
 use crate::cluster::QueryPurpose;
-use crate::tasks::Tasks;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_runtime::clock::now;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::members::view::{ClusterView, Member, MemberState};
 use tidegate_tier::wills::{ClientKeys, Tenant, WillKey};
 use tokio::sync::{mpsc, oneshot};

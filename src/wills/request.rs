@@ -2,10 +2,10 @@
 //!
 //! Times are sent as ages, because the members' clocks differ.
 
-use crate::clock::now;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
+use tidegate_runtime::clock::now;
 use tidegate_tier::wills::{ClientKeys, Comeback, ComebackStage, Tenant, WillKey};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

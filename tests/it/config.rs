@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tidegate::config::{ConfigErrors, Environment, LoadedConfig, load_with};
-use tidegate::secret::Secret;
+use tidegate_runtime::secret::Secret;
 
 /// Passwords of the fixtures and of [`FakeEnvironment`], which no message, JSON or Debug output may contain.
 const SECRETS: [&str; 4] = ["hunter2", "correct horse", "admin-token", GOOD_KEY];

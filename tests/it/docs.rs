@@ -6,7 +6,7 @@ use crate::support::certs::{Authority, Folder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use tidegate::close_reason::CloseReason;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::health::snapshot::EndpointState;
 
 fn root() -> &'static Path {

@@ -8,8 +8,8 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::process::Command;
-use tidegate::close_reason::CloseReason;
 use tidegate::config::{Declaration, KeyDefault, ValueForm, declarations};
+use tidegate_runtime::close_reason::CloseReason;
 
 /// Tables in the order of the reference.
 const TABLES: [&str; 13] = [

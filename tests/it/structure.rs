@@ -4,35 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Modules of the package from the top down. Each may import those on lower lines, but none on its own.
-const LAYERS: [&[&str]; 12] = [
-    &["app", "cli"],
-    &["process"],
-    &["admin"],
-    &["closing", "name_server"],
-    &["running"],
-    &["config"],
-    &["listener", "relay"],
-    &["wills"],
-    &["pool", "cluster", "discovery", "health", "tls"],
-    &["api"],
-    &["dual_stack", "faults", "local_addresses", "log", "metrics", "orders", "priority"],
-    &[
-        "client_class",
-        "clock",
-        "close_reason",
-        "encoding",
-        "error_chain",
-        "reactor",
-        "release",
-        "secret",
-        "tasks",
-        "units",
-    ],
-];
-
-/// Allowed imports within a line: a listener passes accepted sockets on, and the command `run` builds the application.
-const SIDEWAYS: [(&str, &str); 2] = [("listener", "relay"), ("cli", "app")];
+/// The sources of the program and of the crates with I/O. Cargo holds the layers between them.
+const SOURCES: [&str; 2] = ["src", "crates/runtime/src"];
 
 /// Parts of a folder that import each other, because together they implement one type or one parser. No other cycle is allowed, and these
 /// may only shrink.
@@ -74,50 +47,13 @@ fn is_test_code(path: &Path) -> bool {
     path.to_str().unwrap().contains("test") || path.starts_with("src/simulation")
 }
 
-fn layer(module: &str) -> Option<usize> {
-    LAYERS.iter().position(|line| line.contains(&module))
-}
-
 /// The lines of a file without comments and unit tests.
 fn production(text: &str) -> impl Iterator<Item = &str> {
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
     code.lines().map(str::trim).filter(|line| !line.starts_with("//"))
 }
 
-/// Other modules of the package that production code imports.
-fn imports(text: &str) -> impl Iterator<Item = &str> {
-    production(text).flat_map(|line| {
-        line.split("crate::")
-            .skip(1)
-            .filter_map(|rest| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next())
-    })
-}
-
-#[test]
-fn modules_import_what_is_below_them() {
-    let mut files = Vec::new();
-    sources(Path::new("src"), &mut files);
-    assert!(files.len() > 100, "{}", files.len());
-    let mut wrong = Vec::new();
-    for (path, text) in &files {
-        let name = path.to_str().unwrap();
-        let module = path.iter().nth(1).unwrap().to_str().unwrap();
-        let module = module.trim_end_matches(".rs");
-        if ["lib", "main"].contains(&module) || is_test_code(path) {
-            continue;
-        }
-        let own = layer(module).unwrap_or_else(|| panic!("{name} is in no layer"));
-        for other in imports(text).filter(|other| *other != module) {
-            let is_below = layer(other).is_none_or(|other| other > own);
-            if !is_below && !SIDEWAYS.contains(&(module, other)) {
-                wrong.push(format!("{name} imports {other}"));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{wrong:#?}");
-}
-
-/// The segments of a path from the root of the package.
+/// The folder of a crate, followed by the segments of a path in it.
 type ItemPath = Vec<String>;
 
 /// Appends the paths of a use tree such as `a::{b, c::{self, d}}`.
@@ -153,7 +89,7 @@ fn used_items(module: &[String], text: &str) -> Vec<ItemPath> {
         let mut item = module.to_vec();
         for segment in path.split("::") {
             match segment {
-                "crate" => item.clear(),
+                "crate" => item.truncate(1),
                 "super" => item.truncate(item.len() - 1),
                 "self" => {}
                 name => item.push(name.to_owned()),
@@ -166,14 +102,19 @@ fn used_items(module: &[String], text: &str) -> Vec<ItemPath> {
 
 /// For each part (file or subfolder) of each folder, the other parts of that folder that it imports.
 fn imports_between_parts() -> BTreeMap<ItemPath, BTreeSet<ItemPath>> {
-    let mut files = Vec::new();
-    sources(Path::new("src"), &mut files);
     let mut modules = BTreeMap::new();
-    for (path, text) in files.iter().filter(|(path, _)| !is_test_code(path)) {
-        let name = path.to_str().unwrap().trim_end_matches(".rs").trim_end_matches("/mod");
-        let module: ItemPath = name.split('/').skip(1).map(str::to_owned).collect();
-        let items = used_items(&module, text);
-        modules.insert(module, items);
+    for folder in SOURCES {
+        let mut files = Vec::new();
+        sources(Path::new(folder), &mut files);
+        for (path, text) in files.iter().filter(|(path, _)| !is_test_code(path)) {
+            let inside = path.strip_prefix(folder).unwrap().with_extension("");
+            let segments = inside.iter().map(|segment| segment.to_str().unwrap());
+            let segments = segments.filter(|segment| !["lib", "mod"].contains(segment));
+            let module: ItemPath =
+                [folder].into_iter().chain(segments).map(str::to_owned).collect();
+            let items = used_items(&module, text);
+            modules.insert(module, items);
+        }
     }
     let mut parts = BTreeMap::<_, BTreeSet<_>>::new();
     for (module, items) in &modules {
@@ -211,7 +152,7 @@ fn the_parts_of_a_folder_import_in_one_direction() {
     for (part, imported) in &parts {
         let (name, folder) = part.split_last().unwrap();
         for other in imported.iter().filter(|other| reached_from(other).contains(part)) {
-            let (folder, other) = (folder.join("::"), other.last().unwrap());
+            let (folder, other) = (folder[1..].join("::"), other.last().unwrap());
             let is_known = CYCLES.iter().any(|(known, cycle)| {
                 *known == folder
                     && cycle.contains(&name.as_str())

@@ -20,7 +20,7 @@ NICENESS_MAX = 19
 
 
 async def test_only_the_threads_for_operators_and_resolvers_have_a_low_priority(bed):
-    # Only a debug build reads this variable (src/faults.rs).
+    # Only a debug build reads this variable (crates/runtime/src/faults.rs).
     if b"TIDEGATE_FAULTS" in Path(binary()).read_bytes():
         pytest.skip("a debug build leaves the priority as it is")
     usual = os.getpriority(os.PRIO_PROCESS, 0)

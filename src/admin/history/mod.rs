@@ -9,9 +9,6 @@ mod recent;
 mod ring;
 
 use crate::api::history::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
-use crate::clock::wall_ms;
-use crate::close_reason::{ByReason, CloseReason};
-use crate::metrics::{Metrics, ProcessUsage};
 use crate::pool::EndpointReport;
 use crate::running::pool_set::PoolSet;
 use parking_lot::Mutex;
@@ -21,6 +18,9 @@ use recent::{Baselines, EndpointCounts};
 use ring::{COARSE, FINE, FINE_PER_COARSE, PointRing, STEP, Window};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::wall_ms;
+use tidegate_runtime::close_reason::{ByReason, CloseReason};
+use tidegate_runtime::metrics::{Metrics, ProcessUsage};
 use tidegate_tier::endpoint::EndpointId;
 use tokio::time::{Instant, sleep_until};
 

@@ -5,7 +5,6 @@ use crate::api::client_query::{ClientQuery, ClientSelector, ClientSort};
 use crate::api::clients::{
     CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, REFUSED_MAX, RefusalView,
 };
-use crate::client_class::ClientClass;
 use crate::closing::Closer;
 use crate::listener::WorkerSlot;
 use crate::pool::client_id_conflicts::OtherClient;
@@ -18,6 +17,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::client_class::ClientClass;
 use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::problems::facts::NAMES_MAX;

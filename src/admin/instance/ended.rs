@@ -2,14 +2,14 @@
 //!
 //! The workers remember a fixed number of those connections, and they are only read if the counters show such ends.
 
-use crate::clock::now;
-use crate::close_reason::{ByReason, CloseReason};
 use crate::listener::WorkerSlot;
 use crate::relay::ConnectionView;
 use crate::running::pool_set::Pools;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tidegate_runtime::clock::now;
+use tidegate_runtime::close_reason::{ByReason, CloseReason};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::health::service::REFUSED_MAX;

@@ -3,12 +3,12 @@
 use super::InstanceBackend;
 use super::ended::RecentEnds;
 use crate::admin::history::Baseline;
-use crate::clock::{now, wall_time};
-use crate::close_reason::{ByReason, CloseReason};
 use crate::closing::vanished_obstacle;
 use crate::pool::{EndpointReport, Pool};
 use crate::running::pools::RunningPool;
 use std::time::{Duration, Instant};
+use tidegate_runtime::clock::{now, wall_time};
+use tidegate_runtime::close_reason::{ByReason, CloseReason};
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::health::snapshot::FailureStreak;
 use tidegate_tier::members::incompatible::Incompatibility;

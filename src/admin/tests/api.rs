@@ -55,12 +55,12 @@ fn unready_is_503_with_the_same_details() {
 fn metrics_come_in_the_format_that_was_asked_for() {
     let server = start_server(None, |_| {});
     let plain = server.request("GET", "/metrics", "");
-    assert_eq!(plain.header("content-type"), Some(crate::metrics::PLAIN_TEXT_TYPE));
+    assert_eq!(plain.header("content-type"), Some(tidegate_runtime::metrics::PLAIN_TEXT_TYPE));
     assert!(plain.body.contains("# TYPE tidegate_connections_accepted_total counter\n"));
     assert!(!plain.body.contains("# EOF"));
     let accept = "Accept: application/openmetrics-text;version=1.0.0;q=0.8,text/plain;q=0.3\r\n";
     let open = server.request("GET", "/metrics", accept);
-    assert_eq!(open.header("content-type"), Some(crate::metrics::OPEN_METRICS_TYPE));
+    assert_eq!(open.header("content-type"), Some(tidegate_runtime::metrics::OPEN_METRICS_TYPE));
     assert!(open.body.contains("# TYPE tidegate_connections_accepted counter\n"));
     assert!(open.body.ends_with("# EOF\n"));
     for text in [plain.body, open.body] {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::admin::page::{PAGE, element};
 use crate::api::name::NameEntryView;
-use crate::close_reason::CloseReason;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::code_description;
 
 /// Every `name.field` in the script.

@@ -13,9 +13,9 @@ impl TestServer {
     }
 
     fn wait_for(&self, walk: &str) {
-        let deadline = crate::clock::now() + NEVER;
+        let deadline = tidegate_runtime::clock::now() + NEVER;
         while !self.walks().contains(&walk) {
-            assert!(crate::clock::now() < deadline, "{walk} has not begun");
+            assert!(tidegate_runtime::clock::now() < deadline, "{walk} has not begun");
             std::thread::park_timeout(Duration::from_millis(1));
         }
     }

@@ -6,9 +6,9 @@ use crate::api::clients::{ClientView, ClientsView, EndView, RefusalView};
 use crate::api::events::{EventView, EventsView};
 use crate::api::members::AnsweredView;
 use crate::api::orders::{KickView, MemberCountView};
-use crate::close_reason::CloseReason;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::code_description;
 use time::OffsetDateTime;
 

@@ -17,7 +17,6 @@ mod words;
 use super::output::{bytes, clock};
 use super::remote::AdminArgs;
 use super::{ConfigArgs, VERSION, eprint_line, print_line};
-use crate::clock::wall_ms;
 use clap::Args;
 use names::Pseudonyms;
 use parts::{ReportPart, collect};
@@ -25,6 +24,7 @@ use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use text::Cleaner;
+use tidegate_runtime::clock::wall_ms;
 use words::Vocabulary;
 
 /// Longer values are broken into lines.

@@ -3,8 +3,8 @@
 use super::names::NameKind;
 use super::text::Cleaner;
 use crate::config::ValueForm;
-use crate::units::{parse_duration, parse_size};
 use serde_json::Value;
+use tidegate_runtime::units::{parse_duration, parse_size};
 
 /// The placeholder for a secret in the response of an instance.
 const REDACTED: &str = "[redacted]";

@@ -5,7 +5,7 @@
 
 use super::names::{NameKind, Pseudonyms};
 use super::words::{Vocabulary, is_scheme};
-use crate::units::{parse_duration, parse_size};
+use tidegate_runtime::units::{parse_duration, parse_size};
 
 /// Longer texts are cut: a peer may have written them.
 const CHARS_MAX: usize = 2000;

@@ -1,9 +1,9 @@
 //! The program's own words, which may stay in a report. `words.txt` has those of all texts in the source; a test checks that no log message
 //! lacks one, and `UPDATE=1 cargo test --lib report::words` writes it.
 
-use crate::close_reason::CloseReason;
 use crate::config::{Declaration, KeyDefault, ValueForm, declarations};
 use std::collections::{HashMap, HashSet};
+use tidegate_runtime::close_reason::CloseReason;
 
 const WORDS: &str = include_str!("words.txt");
 

@@ -6,9 +6,9 @@ use super::sections::{PROBLEMS_SHOWN, TopSection, summary};
 use super::table::{StyledText, Tone, TopTable, clip, cut, display_width};
 use crate::cli::api_client::ClientError;
 use crate::cli::output::{clock, plain};
-use crate::clock::wall_ms;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use std::fmt::Write as _;
+use tidegate_runtime::clock::wall_ms;
 
 /// Lines, including the title, that each section gets before any gets more, in rounds. In a terminal of 24 lines, the first three rounds
 /// fit: three brokers, three instances with an old process, and three problems of two lines.

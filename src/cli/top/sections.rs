@@ -8,11 +8,11 @@ use crate::api::events::EventView;
 use crate::api::history::{EndpointHistory, InstanceHistory};
 use crate::api::problems::{ProblemView, Severity};
 use crate::cli::output::{bytes, clock, event_sentence, listed, milliseconds, plain, rate, span};
-use crate::clock::wall_ms;
-use crate::log::journal::Event;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use strum::VariantArray;
+use tidegate_runtime::clock::wall_ms;
+use tidegate_runtime::log::journal::Event;
 use tidegate_tier::members::view::MemberState;
 
 /// Problems that stand above the tables.

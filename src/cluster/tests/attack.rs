@@ -2,14 +2,14 @@
 
 use super::tier::{CLUSTER_ID, TestCluster, TestMember};
 use super::{peer_totals, wait_for_totals};
-use crate::clock::{WallClock, system_clock};
 use crate::cluster::datagram::{DatagramKind, OVERHEAD_BYTES};
 use crate::cluster::transport::ClusterTransport;
 use crate::cluster::{RejectReason, generate_key, gossip};
-use crate::secret::Secret;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::{WallClock, system_clock};
+use tidegate_runtime::secret::Secret;
 use tidegate_tier::members::view::ClusterView;
 use tokio::net::UdpSocket;
 

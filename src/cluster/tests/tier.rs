@@ -1,16 +1,16 @@
 //! A tier of instances in this process.
 
-use crate::clock::{WallClock, paused_clock};
 use crate::cluster::{
     Cluster, OwnInfo, PoolSide, RejectReason, Seed, SeedResolver, Settings, generate_key,
 };
-use crate::orders::Orders;
-use crate::secret::Secret;
-use crate::tasks::Tasks;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tidegate_runtime::clock::{WallClock, paused_clock};
+use tidegate_runtime::orders::Orders;
+use tidegate_runtime::secret::Secret;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::own_record::PoolReport;
 use tidegate_tier::members::peer::PoolFacts;

@@ -6,12 +6,12 @@ use super::parse::{self, ms, s};
 use crate::cluster::{Seed, Settings};
 use crate::config::key::{ADDRESS, NAME, TEXT, ValueType, duration, list};
 use crate::config::table::ConfigTable;
-use crate::secret::Secret;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
+use tidegate_runtime::secret::Secret;
 
 /// Default of `id`.
 const ID: &str = "tidegate";
@@ -125,7 +125,7 @@ fn keys(value: &ConfigValue<'_>) -> Option<(PathBuf, Vec<Secret>)> {
     let (path, text) = parse::secret_text(value)?;
     let mut keys = Vec::new();
     let mut all_good = true;
-    for (index, line) in crate::encoding::lines(&text).enumerate() {
+    for (index, line) in tidegate_runtime::encoding::lines(&text).enumerate() {
         let line_number = index + 1;
         let key = line.split('#').next().unwrap_or_default().trim();
         if key.is_empty() {

@@ -9,12 +9,12 @@ use crate::config::table::ConfigTable;
 use crate::config::value::REDACTED;
 use crate::health::{MqttLogin, Probe, ProxyHeader, Settings};
 use crate::pool::ProxyProtocol;
-use crate::secret::Secret;
-use crate::units::format_duration;
 use hyper::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING};
 use serde::Serialize;
 use serde_json::Value as Json;
 use std::time::Duration;
+use tidegate_runtime::secret::Secret;
+use tidegate_runtime::units::format_duration;
 
 /// EMQX's own HTTP API.
 const HTTP_PORT: u16 = 18_083;

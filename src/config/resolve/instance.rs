@@ -13,10 +13,10 @@ use crate::config::table::ConfigTable;
 use crate::config::value::{ConfigValue, unknown_word};
 use crate::discovery::DnsSettings;
 use crate::listener::{LimitSettings, MemoryMax};
-use crate::log::LogFormat;
-use crate::units::format_size;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use tidegate_runtime::log::LogFormat;
+use tidegate_runtime::units::format_size;
 use tracing_subscriber::EnvFilter;
 
 /// Most data path threads; machines with more cores exist, tiers that need them on one instance do not.

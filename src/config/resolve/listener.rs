@@ -11,12 +11,12 @@ use crate::config::key::{
 };
 use crate::config::nearest::did_you_mean;
 use crate::config::table::ConfigTable;
-use crate::error_chain::Chain;
 use crate::listener::{Allowance, ListFiles, ListenerProtocol, Settings, SourceLimits, read_list};
 use crate::relay::{self, IdleRule};
-use crate::units::format_duration;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use tidegate_runtime::error_chain::Chain;
+use tidegate_runtime::units::format_duration;
 use tidegate_tier::admission::Prefixes;
 use tidegate_wire::network::Network;
 

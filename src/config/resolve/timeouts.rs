@@ -5,8 +5,8 @@ use crate::config::context::ConfigContext;
 use crate::config::settings::PoolConfig;
 use crate::listener::ListenerProtocol;
 use crate::relay::IdleRule;
-use crate::units::format_duration;
 use std::time::Duration;
+use tidegate_runtime::units::format_duration;
 
 /// How long a broker waits for a silent client, in keep-alives (MQTT 5.0 §3.1.2.10).
 const BROKERS_FACTOR: f64 = 1.5;

@@ -13,10 +13,10 @@ use crate::discovery::{
     DnsQuestion, DnsSettings, DnsSource, FixedEndpoint, LookupError, Resolver, Source, Status,
     spawn,
 };
-use crate::tasks::Tasks;
 use dns_server::{DnsServer, Edns, InjectedFailure, RecordType, SrvRecord};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::event::PoolEvent;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;

@@ -2,17 +2,17 @@
 //!
 //! The address is checked at accept, before a connection costs anything, or as soon as a balancer in front has sent it.
 
-use crate::close_reason::CloseReason;
-use crate::encoding::text_lenient;
 use crate::listener::AddressSet;
 use crate::listener::access::address_list::{self, InvalidLines};
-use crate::metrics::{self, DescriptorEncoder, Families};
 use arc_swap::ArcSwap;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tidegate_runtime::close_reason::CloseReason;
+use tidegate_runtime::encoding::text_lenient;
+use tidegate_runtime::metrics::{self, DescriptorEncoder, Families};
 use tidegate_wire::network::Network;
 use tokio_util::sync::CancellationToken;
 

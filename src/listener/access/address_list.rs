@@ -3,9 +3,9 @@
 //! A `#` or `;` begins a comment, also after an entry. Blank lines, spaces around an entry and a byte-order mark are ignored. Lines
 //! end with LF, CRLF or CR.
 
-use crate::encoding;
 use crate::listener::AddressSet;
 use std::fmt;
+use tidegate_runtime::encoding;
 use tidegate_wire::network::{InvalidNetwork, Network};
 
 /// Number of invalid lines that an error lists. The others are only counted.

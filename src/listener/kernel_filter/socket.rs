@@ -1,14 +1,14 @@
 //! Attaches the filter to a listening socket. Each accept loop filters its own socket, based on the connections that it refuses.
 
-use crate::close_reason::CloseReason;
 use crate::listener::kernel_filter::{REVIEW_INTERVAL, RepeatOffenders, program};
 use crate::listener::limits::ListenerLimits;
-use crate::log::limiter::LogLimiter;
 use socket2::SockRef;
 use std::io;
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::close_reason::CloseReason;
+use tidegate_runtime::log::limiter::LogLimiter;
 use tidegate_wire::network::Network;
 use tokio::time::Instant;
 

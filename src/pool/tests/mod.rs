@@ -1,11 +1,11 @@
 //! The pool through its public interface, on paused time.
 
 use super::*;
-use crate::tasks::Tasks;
 use prometheus_client::registry::Registry;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::{ConnectFailure, PoolEvent, ProbeResult};
 use tidegate_tier::health::probe_verdict::Thresholds;

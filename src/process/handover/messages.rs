@@ -1,8 +1,6 @@
 //! The messages between the old and the new process: lines of JSON on a Unix socket, with descriptors attached.
 
-use crate::log::journal::Event;
 use crate::relay::ConnectionState;
-use crate::secret::Secret;
 use crate::wills::SealedWill;
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{
@@ -17,6 +15,8 @@ use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
+use tidegate_runtime::log::journal::Event;
+use tidegate_runtime::secret::Secret;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::name::roster::InheritedMember;
 use tidegate_tier::orders::Order;
@@ -60,8 +60,8 @@ pub(crate) enum HandoverMessage {
 
 /// The socket is private to one user, which could also read the secret from the process.
 mod exposed {
-    use crate::secret::Secret;
     use serde::{Deserialize as _, Deserializer, Serializer};
+    use tidegate_runtime::secret::Secret;
 
     pub(crate) fn serialize<S: Serializer>(secret: &Secret, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(secret.expose())

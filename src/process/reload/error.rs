@@ -4,11 +4,11 @@ use crate::admin::{AdminBindError, AdminStartError};
 use crate::api::views::ChangeView;
 use crate::cluster::ClusterError;
 use crate::config::ConfigErrors;
-use crate::error_chain::Chain;
 use crate::name_server::NameBindError;
 use crate::process::listener_set::ListenerError;
 use std::io;
 use std::time::Duration;
+use tidegate_runtime::error_chain::Chain;
 
 #[derive(Debug)]
 pub(super) enum ReloadError {

@@ -16,8 +16,6 @@ use super::watch::certificates::CertificateWatch;
 use crate::api::orders::ReloadOrder;
 use crate::api::views::ReloadView;
 use crate::config::{Config, ConfigError, InstanceSettings, LogSettings};
-use crate::log;
-use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
 use crate::name_server::NameServer;
 use crate::running::active_config::{ActiveConfig, ConfigDrift, refused};
 use crate::running::cluster_link;
@@ -30,6 +28,8 @@ use error::ReloadError;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use tidegate_runtime::log;
+use tidegate_runtime::metrics::{self, DescriptorEncoder, Families, Metrics};
 use tokio::sync::watch;
 use transaction::PreparedReload;
 

@@ -4,7 +4,6 @@
 use super::error::ReloadError;
 use crate::admin;
 use crate::api::views::ChangeView;
-use crate::clock::system_clock;
 use crate::config::{self, Config, ConfigError, LoadedConfig, PoolConfig, System};
 use crate::health::Probe;
 use crate::name_server::{self, NameSocket};
@@ -16,6 +15,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
+use tidegate_runtime::clock::system_clock;
 
 /// If reading takes longer, the file system hangs.
 const TIMEOUT: Duration = Duration::from_secs(30);

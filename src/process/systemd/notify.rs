@@ -1,9 +1,9 @@
 //! Reports to the service manager by the protocol of `sd_notify(3)`: ready, reloading, stopping, and the watchdog of the control thread.
 //! Without `NOTIFY_SOCKET` in the environment this does nothing.
 
-use crate::tasks::Tasks;
 use sd_notify::NotifyState;
 use std::time::Duration;
+use tidegate_runtime::tasks::Tasks;
 use tokio::time::sleep;
 
 /// Listeners accept, or a reload has ended.

@@ -2,10 +2,7 @@
 
 use super::migration::MigrationReceiver;
 use crate::admin::history::MetricHistory;
-use crate::clock::now;
 use crate::config::Config;
-use crate::log::recorder;
-use crate::metrics::Metrics;
 use crate::process::handover::{HandoverError, HandoverSocket, OldProcess};
 use crate::process::systemd::service;
 use crate::running::pool_set::PoolSet;
@@ -14,6 +11,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::now;
+use tidegate_runtime::log::recorder;
+use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::orders::Order;
 

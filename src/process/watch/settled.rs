@@ -1,10 +1,10 @@
 //! Detects changed files by their metadata, and waits until they are completely written.
 
-use crate::clock::system_clock;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tidegate_runtime::clock::system_clock;
 use tokio::time::Instant;
 
 /// Files that are written for longer than this are read anyway. Someone may be adding lines one by one, perhaps during an attack.

@@ -4,9 +4,9 @@
 //! or if its token is as long as the one in force or too long to guess. A reload takes any token.
 
 use crate::config::{AdminToken, Environment as _, System};
-use crate::encoding;
-use crate::secret::{Secret, SecretError};
 use std::io;
+use tidegate_runtime::encoding;
+use tidegate_runtime::secret::{Secret, SecretError};
 
 /// In hexadecimal digits, these are 96 bits.
 const UNGUESSABLE_BYTES: usize = 24;

@@ -1,6 +1,5 @@
 //! A client that has no broker yet.
 
-use crate::close_reason::CloseReason;
 use crate::pool::{Affinity, Pool, ProxyProtocol, Settings as PoolSettings};
 use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::stream::Stream;
@@ -11,6 +10,7 @@ use parking_lot::Mutex;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::balance::SlotKey;
 use tidegate_tier::health::served::CredentialsKey;
 use tidegate_wire::mqtt::{Connect, Decoded, SubjectFields, Version, decode_connect};

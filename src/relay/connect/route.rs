@@ -2,11 +2,11 @@
 //! endpoint of the pool accepts clients.
 
 use super::pending_client::PendingClient;
-use crate::close_reason::CloseReason;
 use crate::relay::context::ListenerContext;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::guard::ConnectionGuard;
 use std::sync::Arc;
+use tidegate_runtime::close_reason::CloseReason;
 
 /// Applies the rules. `false`: none matches.
 pub(crate) fn by_rules(

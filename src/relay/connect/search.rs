@@ -3,13 +3,13 @@
 use super::attempt::{Attempt, AttemptFailure, BrokerAnswer};
 use super::pending_client::JoinRefusal;
 use super::retries::{Retries, Suspect};
-use crate::close_reason::CloseReason;
 use crate::pool::{PickError, PickRequest, Slot};
 use crate::relay::connection::FailedAttempt;
 use crate::relay::context::ListenerContext;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::stream::Stream;
 use std::time::Duration;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure};
 use tidegate_tier::health::outlier::CONNACK_TIMEOUT_DIVISOR;

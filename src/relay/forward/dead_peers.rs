@@ -4,13 +4,13 @@
 //! `slow_timeout` close no client before that has run out. Values that the operator has set apply as they are.
 
 use super::{Relay, idle};
-use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::kernel::{TcpKeepalive, clear_long_user_timeout};
 use crate::relay::settings::Settings;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tidegate_runtime::close_reason::CloseReason;
 
 /// A client that has taken nothing for this long is shown to operators.
 const STALLED_AFTER: Duration = Duration::from_secs(10);

@@ -1,12 +1,12 @@
 //! The WebSocket frames of one side, with close frames, pings and metrics.
 
 use super::position::FramingPosition;
-use crate::close_reason::CloseReason;
-use crate::metrics::ListenerTallies;
 use crate::relay::context::ListenerContext;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use tidegate_runtime::close_reason::CloseReason;
+use tidegate_runtime::metrics::ListenerTallies;
 use tidegate_wire::buffers::Payload;
 use tidegate_wire::websocket::{
     CloseCode, FrameViolation, Frames, HEADER_BYTES_MAX, OpenedFrames, PeerCloseState,

@@ -16,7 +16,6 @@ use super::Relay;
 use super::direction::{BrokerGoodbye, RelayPath};
 use super::gate::PacketGate;
 use super::position::Boundaries;
-use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
 use crate::relay::connection::{Connection, ConnectionOrigin, Details};
 use crate::relay::identity::NameField;
@@ -25,6 +24,7 @@ use crate::wills::{self, HeldConnection, HeldSocket, HoldTicket, LostMessages, W
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::goodbye::{CloseKind, CloseStep, ClosingConnection, HoldStage};
 use tidegate_tier::wills::ClosedClient;
 use tidegate_tier::wills::table::HoldOutcome;

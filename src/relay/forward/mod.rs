@@ -25,7 +25,6 @@ use super::connection::Connection;
 use super::end::{ConnectionEnd, panicked};
 use super::guard::ConnectionGuard;
 use super::migration::{MigratedConnection, Sockets};
-use crate::close_reason::CloseReason;
 use crate::pool::Slot;
 use buffered::BufferedBytes;
 use dead_peers::DeadPeerWatch;
@@ -42,6 +41,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use stream::Stream;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::guard::Breach;
 
 /// After a failure: time for the other side to read what is left and to close.

@@ -2,7 +2,7 @@
 //!
 //! A planned close ([`super::goodbye`]) can begin in each phase, and goes on through the later ones. So its state is beside the phase.
 
-use crate::close_reason::CloseReason;
+use tidegate_runtime::close_reason::CloseReason;
 
 /// A relay only goes down this list, and may skip a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,6 @@ use super::layers::TransportLayers;
 use super::pipe::SpliceOutcome;
 use super::position::FramingPosition;
 use super::send_buffer::SendBuffer;
-use crate::close_reason::CloseReason;
 use crate::relay::kernel::{
     PeerClose, TcpKeepalive, acknowledge, bound_kernel_buffers, clear_user_timeout,
 };
@@ -18,6 +17,7 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::task::{Poll, ready};
 use std::time::Duration;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::buffers::{Payload, ReadBuffers, with_scratch};
 use tidegate_wire::websocket::CloseCode;
 use tokio::time::Instant;

@@ -1,14 +1,14 @@
 //! Stores operators' orders in a file, so that they survive a restart of all instances at once. Each member stores the orders of all.
 
-use crate::clock::wall_ms;
 use crate::config::Config;
-use crate::metrics::{Collector, DescriptorEncoder, Families};
 use crate::running::folders::folder;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_runtime::clock::wall_ms;
+use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
 use tidegate_tier::orders::book::OrdersView;
 use tidegate_tier::orders::lifted::LiftedOrders;
 use tidegate_tier::orders::{Order, RETENTION_MS};

@@ -4,8 +4,8 @@ pub(crate) mod cluster_updates;
 pub(crate) mod file;
 
 use crate::api::orders::OverrideError;
-use crate::orders::Orders;
 use crate::running::pool_set::PoolSet;
+use tidegate_runtime::orders::Orders;
 use tidegate_tier::balance::Eligibility;
 use tidegate_tier::orders::book::OrdersView;
 use tidegate_tier::orders::resolve::{Decision, KnownEndpoint, OrderRequest};

@@ -1,6 +1,5 @@
 //! Reads the CONNECT, applies the operator's rules, and keeps it for the broker.
 
-use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
 use crate::relay::connect::pending_client::{ConnectInfo, JoinRefusal, PendingClient, route_key};
 use crate::relay::connect::preface::closed_in_backlog;
@@ -8,6 +7,7 @@ use crate::relay::connect::route;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::guard::ConnectionGuard;
 use std::io;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt;
 use tidegate_wire::mqtt::{
     Connect, ConnectError, Decoded, RewriteContext, Version, decode_connect, packet_bytes_max,

@@ -1,11 +1,11 @@
 //! Reads a whole `ClientHello`. It may span several segments and records, because a hybrid key share does not fit into one.
 
-use crate::close_reason::CloseReason;
 use crate::relay::connect::handshake::HandshakeError;
 use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::connect::preface::closed_in_backlog;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::guard::ConnectionGuard;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::buffers::ReadBuffers;
 use tidegate_wire::client_hello::{ClientHello, DecodedHello, HelloReader};
 use tidegate_wire::mqtt::{ConnectError, reject_other_protocols};

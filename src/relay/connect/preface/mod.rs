@@ -10,11 +10,11 @@ mod upgrade;
 
 use super::pending_client::{JoinRefusal, PendingClient};
 use super::route;
-use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::guard::ConnectionGuard;
 use std::sync::Arc;
+use tidegate_runtime::close_reason::CloseReason;
 use tokio::time::Instant;
 
 pub(crate) async fn read(

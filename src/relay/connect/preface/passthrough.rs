@@ -1,13 +1,13 @@
 //! TLS passthrough: the broker does the handshake, for all clients of a listener or for those that tidegate cannot serve.
 
 use super::hello::{self, ReceivedHello};
-use crate::close_reason::CloseReason;
 use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::connect::route;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::identity::NameField;
 use std::sync::Arc;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::client_hello::ClientHello;
 use tokio::time::Instant;
 

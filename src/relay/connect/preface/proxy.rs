@@ -2,13 +2,13 @@
 //!
 //! Addresses in the list must send one and others must not, or any client could pretend to be another one.
 
-use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
 use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::end::ConnectionEnd;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::identity::NameField;
 use std::io;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::SubjectFields;
 use tidegate_wire::mqtt::rewrite::TemplateField;
 use tidegate_wire::proxy_protocol::{Decoded, DecodedHeader, ProxyError, decode};

@@ -2,8 +2,6 @@
 
 use super::hello::ReceivedHello;
 use super::{handshake_timed_out, passthrough};
-use crate::close_reason::CloseReason;
-use crate::metrics::{Tally, tls_index};
 use crate::relay::connect::handshake::{self, HandshakeError};
 use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::connection::TlsVersion;
@@ -16,6 +14,8 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
+use tidegate_runtime::close_reason::CloseReason;
+use tidegate_runtime::metrics::{Tally, tls_index};
 use tidegate_tier::storm::NEWEST_FIRST_AFTER;
 use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::mqtt::rewrite::TemplateField;

@@ -1,6 +1,5 @@
 //! Reads, checks and answers the request for a WebSocket.
 
-use crate::close_reason::CloseReason;
 use crate::pool::Transport;
 use crate::relay::admission::Admission;
 use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
@@ -11,6 +10,7 @@ use crate::relay::identity::NameField;
 use crate::relay::settings::{ForwardedSettings, WebSocketSettings};
 use std::io;
 use std::sync::Arc;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::reject_other_protocols;
 use tidegate_wire::network::Network;
 use tidegate_wire::websocket;

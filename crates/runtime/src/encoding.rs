@@ -7,7 +7,7 @@ const START_BYTES: usize = 64;
 
 /// Why bytes are not UTF-8 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EncodingError {
+pub enum EncodingError {
     /// Two bytes per character, as PowerShell's `>` and some editors write it.
     Utf16,
     /// One byte per character above ASCII, such as Latin-1; the line, from 1.
@@ -29,10 +29,10 @@ impl fmt::Display for EncodingError {
 /// An [`EncodingError`] with its remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}; save it as UTF-8 text")]
-pub(crate) struct NotText(EncodingError);
+pub struct NotText(EncodingError);
 
 /// The text, without a byte order mark.
-pub(crate) fn text(content: Vec<u8>) -> Result<String, EncodingError> {
+pub fn text(content: Vec<u8>) -> Result<String, EncodingError> {
     if content.starts_with(b"\xff\xfe") || content.starts_with(b"\xfe\xff") {
         return Err(EncodingError::Utf16);
     }
@@ -64,7 +64,7 @@ pub(crate) fn text(content: Vec<u8>) -> Result<String, EncodingError> {
 
 /// The text of a file of another program. Such programs accept any bytes in comments, and PowerShell writes the output of kubectl in
 /// UTF-16.
-pub(crate) fn text_lenient(content: Vec<u8>) -> Result<String, NotText> {
+pub fn text_lenient(content: Vec<u8>) -> Result<String, NotText> {
     let unit: fn([u8; 2]) -> u16 = match content.get(..2) {
         Some(b"\xff\xfe") => u16::from_le_bytes,
         Some(b"\xfe\xff") => u16::from_be_bytes,
@@ -85,7 +85,7 @@ pub(crate) fn text_lenient(content: Vec<u8>) -> Result<String, NotText> {
 }
 
 /// The lines of a text, whether they end with LF, CRLF or CR. With `str::lines`, a comment would swallow what follows a single CR.
-pub(crate) fn lines(text: &str) -> impl Iterator<Item = &str> {
+pub fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().flat_map(|line| line.split('\r'))
 }
 

@@ -5,9 +5,14 @@ mod fields;
 pub mod journal;
 pub mod limiter;
 mod line;
-pub(crate) mod recorder;
+pub mod recorder;
+mod target;
 
-pub(crate) use line::AccessLine;
+pub use line::AccessLine;
+pub use target::LogTarget;
+#[doc(hidden)]
+pub use tracing;
+pub use tracing::field::display;
 
 use crate::clock::wall_time;
 use batches::Batches;
@@ -63,7 +68,7 @@ impl Controls {
 static CONTROLS: OnceLock<Controls> = OnceLock::new();
 
 /// Installs the global subscriber, unless the process has one already (tests, the demo). Dropping the guard flushes the log.
-pub(crate) fn start(level: &str, lines: LogFormat) -> WorkerGuard {
+pub fn start(level: &str, lines: LogFormat) -> WorkerGuard {
     let refused_lines = Arc::default();
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(QUEUE_LINES)
@@ -93,7 +98,7 @@ pub(crate) fn start(level: &str, lines: LogFormat) -> WorkerGuard {
 }
 
 /// Lines that found the queue full, or that the output has refused.
-pub(crate) fn lost_lines() -> usize {
+pub fn lost_lines() -> usize {
     CONTROLS.get().map_or(0, |controls| {
         controls.writer.error_counter().dropped_lines() + controls.refused_lines.load(Relaxed)
     })
@@ -116,7 +121,7 @@ pub enum LogLevelError {
 }
 
 /// Sets the level of one module or of all, until the next reload.
-pub(crate) fn set_level(level: &str, module: Option<&str>) -> Result<(), LogLevelError> {
+pub fn set_level(level: &str, module: Option<&str>) -> Result<(), LogLevelError> {
     let controls = CONTROLS.get().ok_or(LogLevelError::Embedded)?;
     let level = level.to_ascii_lowercase();
     if !LEVELS.contains(&level.as_str()) {
@@ -133,7 +138,8 @@ pub(crate) fn set_level(level: &str, module: Option<&str>) -> Result<(), LogLeve
     Ok(())
 }
 
-pub(crate) fn change(level: &str, lines: LogFormat) {
+/// Applies the level and the format of a reload.
+pub fn change(level: &str, lines: LogFormat) {
     let Some(controls) = CONTROLS.get() else {
         return;
     };
@@ -144,7 +150,7 @@ pub(crate) fn change(level: &str, lines: LogFormat) {
 }
 
 /// Writes a line of the access log, whose fields `add_fields` adds. A program with its own subscriber gets none.
-pub(crate) fn access(message: &str, add_fields: impl FnOnce(&mut AccessLine)) {
+pub fn access(message: &str, add_fields: impl FnOnce(&mut AccessLine)) {
     thread_local! {
         static LINE: RefCell<AccessLine> = RefCell::default();
     }
@@ -186,12 +192,12 @@ fn filter(level: &str) -> EnvFilter {
 
 /// Logs panics like other errors. The standard library's hook writes to stderr on the panicking thread, and would block a worker forever if
 /// stderr is a pipe that is not read.
-pub(crate) fn log_panics() {
+pub fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
         let location = panic.location().map(ToString::to_string);
         let backtrace = Backtrace::capture();
-        tracing::error!(
+        crate::error!(
             thread = thread.name().unwrap_or("unnamed"),
             location = location.as_deref().unwrap_or("unknown"),
             message = message(panic.payload()),

@@ -12,13 +12,13 @@ use tracing_subscriber::layer::{Context, Layer};
 static JOURNAL: Mutex<Option<Journal>> = Mutex::new(None);
 
 /// The last events with a greater number.
-pub(crate) fn after(number: u64, limit: usize) -> Vec<Event> {
+pub fn after(number: u64, limit: usize) -> Vec<Event> {
     let journal = JOURNAL.lock();
     journal.as_ref().map_or_else(Vec::new, |journal| journal.after(number, limit))
 }
 
 /// Inserts the events of the old process at the beginning.
-pub(crate) fn resume(earlier: Vec<Event>) {
+pub fn resume(earlier: Vec<Event>) {
     let mut journal = JOURNAL.lock();
     journal.get_or_insert_default().inherit(earlier);
 }

@@ -40,7 +40,7 @@ fn families(text: &str) -> Vec<Family<'_>> {
                 family.kind = kind;
             } else if family.kind != kind {
                 // Two collectors disagree on the type. The later one is dropped, so that the rest of the scrape stays valid.
-                tracing::error!(family = family.name, kind, "metric family registered twice");
+                crate::error!(family = family.name, kind, "metric family registered twice");
                 current = None;
             }
         } else if !line.starts_with('#')

@@ -31,36 +31,40 @@ impl TaskRunner for Handle {
 /// A group of tasks. Clones are the same group.
 #[derive(Clone, Debug, Default)]
 pub struct Tasks {
-    pub(crate) tracker: TaskTracker,
-    pub(crate) end: CancellationToken,
+    /// Counts the tasks that run.
+    pub tracker: TaskTracker,
+    /// Cancelling it ends them.
+    pub end: CancellationToken,
     /// `None`: the tasks run on the thread that spawns them.
     runner: Option<Arc<dyn TaskRunner>>,
 }
 
 impl Tasks {
     /// A group on the thread that spawns its tasks.
-    pub(crate) fn until(end: CancellationToken) -> Self {
+    pub fn until(end: CancellationToken) -> Self {
         Self { end, ..Self::default() }
     }
 
     /// The same group on another thread.
-    pub(crate) fn on(self, runner: impl TaskRunner + 'static) -> Self {
+    #[must_use]
+    pub fn on(self, runner: impl TaskRunner + 'static) -> Self {
         Self { runner: Some(Arc::new(runner)), ..self }
     }
 
     /// A group that ends with this one, if not before.
-    pub(crate) fn group(&self) -> Self {
+    #[must_use]
+    pub fn group(&self) -> Self {
         Self { end: self.end.child_token(), ..self.clone() }
     }
 
     /// Runs a task until the group ends.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let end = self.end.clone();
         self.spawn_to_completion(async move { end.run_until_cancelled(task).await.unwrap_or(()) });
     }
 
     /// Runs a task that ends by itself, or with its thread.
-    pub(crate) fn spawn_to_completion(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn_to_completion(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.tracker.track_future(task);
         match &self.runner {
             Some(runner) => runner.run(Box::pin(task)),
@@ -69,14 +73,14 @@ impl Tasks {
     }
 
     /// Returns when its thread has had time for a task.
-    pub(crate) async fn responds(&self) {
+    pub async fn responds(&self) {
         let (reply, replied) = tokio::sync::oneshot::channel::<()>();
         self.spawn(async move { drop(reply) });
         drop(replied.await);
     }
 
     /// Runs work that may block on another thread. `None`: it has panicked.
-    pub(crate) async fn aside<T: Send + 'static>(
+    pub async fn aside<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
@@ -91,14 +95,15 @@ impl Tasks {
 }
 
 /// A group with a thread of its own, which has timers and no sockets. Dropping it waits until the tasks have released what they hold.
-pub(crate) struct TaskThread {
-    pub(crate) tasks: Tasks,
+pub struct TaskThread {
+    /// The tasks that run on the thread.
+    pub tasks: Tasks,
     thread: Option<JoinHandle<()>>,
 }
 
 impl TaskThread {
     /// The group ends with `parent`, if not before. Fails if the system has no thread.
-    pub(crate) fn start(name: &str, parent: &Tasks) -> io::Result<Self> {
+    pub fn start(name: &str, parent: &Tasks) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
         let tasks = parent.group().on(runtime.handle().clone());
         let end = tasks.end.clone();

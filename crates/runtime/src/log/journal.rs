@@ -8,7 +8,6 @@ const KEPT: usize = 1024;
 
 /// A log line of interest to operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Event {
     /// Sequence number in this instance, from 1.

@@ -63,7 +63,7 @@ impl Metrics {
             let complete = all.len();
             if text::encode_registry(&mut all, encoder).is_err() {
                 all.truncate(complete);
-                tracing::error!("metrics collector failed: its families are omitted");
+                crate::error!("metrics collector failed: its families are omitted");
             }
         }
         exposition::merged(&all, &self.inherited.lock())

@@ -8,9 +8,11 @@ pub struct Secret(String);
 
 /// Why a text is not one secret. No message contains a part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SecretError {
+pub enum SecretError {
+    /// It has nothing but white space.
     #[error("is empty")]
     Empty,
+    /// It may be several secrets, or another file.
     #[error("has more than one line")]
     SeveralLines,
 }
@@ -18,7 +20,7 @@ pub(crate) enum SecretError {
 impl Secret {
     /// The secret of a file, without the white space around it. Every reader of such a file uses this, after `encoding::text`, so that an
     /// instance and a command find the same secret in it.
-    pub(crate) fn from_text(text: &str) -> Result<Self, SecretError> {
+    pub fn from_text(text: &str) -> Result<Self, SecretError> {
         match text.trim() {
             "" => Err(SecretError::Empty),
             text if text.contains(['\r', '\n']) => Err(SecretError::SeveralLines),
@@ -27,7 +29,7 @@ impl Secret {
     }
 
     /// Whether an HTTP header can carry it (RFC 9110 §5.5).
-    pub(crate) fn fits_header(&self) -> bool {
+    pub fn fits_header(&self) -> bool {
         !self.0.contains(|letter: char| letter.is_ascii_control() && letter != '\t')
     }
 

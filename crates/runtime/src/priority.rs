@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 /// The thread that sends heartbeats. It must do no work that grows with the number of connections.
-pub(crate) const CONTROL_THREAD: &str = "tidegate-control";
+pub const CONTROL_THREAD: &str = "tidegate-control";
 
 /// A thread of this niceness gets a tenth of a saturated core.
 const NICENESS: i32 = 10;
@@ -25,27 +25,27 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 thread_local! {
     static PAUSED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
     /// What the simulation does instead of [`give_way`]: it counts the time of the piece of work.
-    #[cfg(test)]
-    pub(crate) static SIMULATED_PAUSE: Cell<Option<fn()>> = const { Cell::new(None) };
+    #[cfg(any(test, feature = "simulation"))]
+    pub static SIMULATED_PAUSE: Cell<Option<fn()>> = const { Cell::new(None) };
 }
 
 /// Lowers the priority of a thread that serves operators.
-pub(crate) fn lower() {
+pub fn lower() {
     lower_by(NICENESS);
 }
 
 /// Lowers the priority of the calling thread; on Linux, niceness is per thread. If a sandbox refuses that, the priority stays.
 ///
 /// It also stays in a debug build, which is so slow that its replies would miss their deadlines beside other load.
-pub(crate) fn lower_by(niceness: i32) {
+pub fn lower_by(niceness: i32) {
     if !cfg!(debug_assertions) {
         rustix::process::nice(niceness).ok();
     }
 }
 
 /// Runs the threads that wait for this core. Call it between short pieces of work, and without a lock that workers need.
-pub(crate) fn give_way() {
-    #[cfg(test)]
+pub fn give_way() {
+    #[cfg(any(test, feature = "simulation"))]
     if let Some(pause) = SIMULATED_PAUSE.get() {
         return pause();
     }

@@ -118,13 +118,13 @@ fn log(entry: &OrderEntry) {
     let OrderEntry { subject, on, .. } = entry;
     match subject {
         OrderSubject::Endpoint { pool, endpoint, action: what } => {
-            tracing::info!(pool, %endpoint, %what, on, "order written");
+            crate::info!(pool, %endpoint, %what, on, "order written");
         }
         // A flood has hundreds of sources, some of which are logged where they are banned.
         OrderSubject::Ban { network, is_automatic: true } => {
-            tracing::debug!(%network, on, "ban written");
+            crate::debug!(%network, on, "ban written");
         }
-        OrderSubject::Ban { network, .. } => tracing::info!(%network, on, "ban written"),
+        OrderSubject::Ban { network, .. } => crate::info!(%network, on, "ban written"),
     }
 }
 

@@ -13,7 +13,7 @@ pub(super) const TARGET: &str = "tidegate::access";
 
 /// One line after the other, in the same memory. Writing to it cannot fail.
 #[derive(Debug, Default)]
-pub(crate) struct AccessLine {
+pub struct AccessLine {
     bytes: Vec<u8>,
     is_json: bool,
     /// The last line's time in whole seconds, and as text.
@@ -47,7 +47,7 @@ impl AccessLine {
 
     /// Adds a text in quotes. Like the other methods, it leaves out a field without a value.
     #[inline]
-    pub(crate) fn text(&mut self, name: &str, value: Option<&str>) {
+    pub fn text(&mut self, name: &str, value: Option<&str>) {
         if let Some(value) = value {
             self.push_name(name);
             self.push_quoted(value);
@@ -55,7 +55,7 @@ impl AccessLine {
     }
 
     /// Adds a text that the format for people only quotes if it is not one word.
-    pub(crate) fn word(&mut self, name: &str, value: &str) {
+    pub fn word(&mut self, name: &str, value: &str) {
         self.push_name(name);
         if !self.is_json && is_one_word(value) {
             self.push(value);
@@ -65,21 +65,23 @@ impl AccessLine {
     }
 
     /// The same for any value. Too slow for the fields of every line.
-    pub(crate) fn display(&mut self, name: &str, value: Option<impl Display>) {
+    pub fn display(&mut self, name: &str, value: Option<impl Display>) {
         if let Some(value) = value {
             self.word(name, &value.to_string());
         }
     }
 
+    /// Adds a field with a number, if there is one.
     #[inline]
-    pub(crate) fn number(&mut self, name: &str, value: Option<impl Into<u64>>) {
+    pub fn number(&mut self, name: &str, value: Option<impl Into<u64>>) {
         if let Some(value) = value {
             self.push_name(name);
             self.push_number(value.into());
         }
     }
 
-    pub(crate) fn addr(&mut self, name: &str, value: Option<SocketAddr>) {
+    /// Adds a field with an address, if there is one.
+    pub fn addr(&mut self, name: &str, value: Option<SocketAddr>) {
         let Some(SocketAddr::V4(addr)) = value else {
             return self.display(name, value);
         };

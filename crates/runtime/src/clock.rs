@@ -17,21 +17,21 @@ pub fn system_clock() -> WallClock {
 }
 
 /// A wall clock that follows the paused clock of a test.
-#[cfg(test)]
-pub(crate) fn paused_clock() -> WallClock {
+#[cfg(any(test, feature = "simulation"))]
+pub fn paused_clock() -> WallClock {
     let (wall, begun) = (wall_time(), now());
     Arc::new(move || wall + (now() - begun))
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "simulation"))]
 thread_local! {
     /// While it is set, this thread's wall time follows its paused clock, and is the same in every run.
-    pub(crate) static SIMULATION_START: std::cell::Cell<Option<Instant>> = const { std::cell::Cell::new(None) };
+    pub static SIMULATION_START: std::cell::Cell<Option<Instant>> = const { std::cell::Cell::new(None) };
 }
 
 /// The system's time since the Unix epoch.
 pub fn wall_time() -> Duration {
-    #[cfg(test)]
+    #[cfg(any(test, feature = "simulation"))]
     if let Some(start) = SIMULATION_START.get() {
         return Duration::from_secs(1_800_000_000) + now().duration_since(start);
     }

@@ -1,0 +1,25 @@
+//! What every part of a running instance needs, and none of them owns. It knows no connection, broker or configuration.
+//!
+//! - Time and threads: [`clock`], [`tasks`], [`priority`].
+//! - What operators see: [`log`], [`metrics`], and their words in [`close_reason`], [`client_class`] and [`units`].
+//! - What operators have ordered: [`orders`].
+//! - The host: [`local_addresses`], [`dual_stack`], [`encoding`] of files, [`secret`], and [`faults`] for tests.
+
+// Exceptions use `expect`, which warns when they are no longer needed.
+#![warn(clippy::allow_attributes)]
+
+pub mod client_class;
+pub mod clock;
+pub mod close_reason;
+pub mod dual_stack;
+pub mod encoding;
+pub mod error_chain;
+pub mod faults;
+pub mod local_addresses;
+pub mod log;
+pub mod metrics;
+pub mod orders;
+pub mod priority;
+pub mod secret;
+pub mod tasks;
+pub mod units;
