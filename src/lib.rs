@@ -35,8 +35,6 @@ pub mod discovery;
 pub mod health;
 pub mod pool;
 pub mod tls;
-// The types of the admin API.
-pub mod api;
 // Small modules that several layers need.
 pub mod reactor;
 mod release;

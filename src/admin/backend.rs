@@ -1,17 +1,19 @@
 //! The interface between the admin API and the rest of the process. `instance` implements it.
 
-use crate::api::bans::{BanChange, BanError, BanOrder, BanView};
-use crate::api::client_query::{ClientQuery, ClientSelector};
-use crate::api::clients::ClientsView;
-use crate::api::closing::{ClosingMemberView, ClosingView};
-use crate::api::history::{HistoryQuery, HistoryView};
-use crate::api::listeners::ListenerView;
-use crate::api::member_request::MemberRequest;
-use crate::api::members::PendingResponses;
-use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
-use crate::api::orders::{OverrideError, ReloadOrder};
-use crate::api::views::{DrainView, MembersView, PoolView, ReadinessView, ReloadView, StatusView};
 use std::pin::Pin;
+use tidegate_api::bans::{BanChange, BanError, BanOrder, BanView};
+use tidegate_api::client_query::{ClientQuery, ClientSelector};
+use tidegate_api::clients::ClientsView;
+use tidegate_api::closing::{ClosingMemberView, ClosingView};
+use tidegate_api::history::{HistoryQuery, HistoryView};
+use tidegate_api::listeners::ListenerView;
+use tidegate_api::member_request::MemberRequest;
+use tidegate_api::members::PendingResponses;
+use tidegate_api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
+use tidegate_api::orders::{OverrideError, ReloadOrder};
+use tidegate_api::views::{
+    DrainView, MembersView, PoolView, ReadinessView, ReloadView, StatusView,
+};
 use tidegate_runtime::log::LogLevelError;
 use tidegate_runtime::log::journal::Event;
 use tidegate_tier::closing::instances::InstanceObstacle;

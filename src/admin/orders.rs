@@ -3,14 +3,14 @@
 use super::backend::AdminBackend;
 use super::reply::{ApiReply, failure, json};
 use super::walker::AdminApi;
-use crate::api::bans::{BanChange, BanError, BanOrder, BannedView};
-use crate::api::member_request::MemberRequest;
-use crate::api::orders::{OrderView, OverrideError, sum_counts};
-use crate::api::route::{FORCE, OverrideQuery, query_of};
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use serde_json::json;
 use std::net::SocketAddr;
+use tidegate_api::bans::{BanChange, BanError, BanOrder, BannedView};
+use tidegate_api::member_request::MemberRequest;
+use tidegate_api::orders::{OrderView, OverrideError, sum_counts};
+use tidegate_api::route::{FORCE, OverrideQuery, query_of};
 use tidegate_runtime::units::format_duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::EndpointOverride;

@@ -2,14 +2,14 @@
 
 use super::backend::AdminBackend;
 use super::reply::{ApiReply, failure, json};
-use crate::api::member_reply::{ReloadReply, StatusReply};
-use crate::api::member_request::MemberRequest;
-use crate::api::orders::ReloadOrder;
-use crate::api::views::ReloadView;
 use hyper::StatusCode;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tidegate_api::member_reply::{ReloadReply, StatusReply};
+use tidegate_api::member_request::MemberRequest;
+use tidegate_api::orders::ReloadOrder;
+use tidegate_api::views::ReloadView;
 use tokio::time::timeout;
 
 /// How long a result is awaited: less than a request may take.

@@ -1,11 +1,11 @@
 //! Builds responses with the headers that all of them have.
 
 use super::body::ReplyBody;
-use crate::api::views::ErrorView;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
+use tidegate_api::views::ErrorView;
 
 pub(super) type ApiReply = Response<ReplyBody>;
 

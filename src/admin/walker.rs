@@ -4,12 +4,12 @@
 //! walk. None joins a walk that has begun, so its result is not older than its request.
 
 use super::backend::{AdminBackend, WalkingBackend};
-use crate::api::client_query::ClientQuery;
-use crate::api::clients::ClientsView;
 use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::{fmt, io};
+use tidegate_api::client_query::ClientQuery;
+use tidegate_api::clients::ClientsView;
 use tidegate_runtime::priority;
 use tokio::sync::{mpsc, oneshot};
 

@@ -3,10 +3,10 @@
 use super::api_client::Client;
 use super::eprint_line;
 use super::output::plain;
-use crate::api::lenient::Lenient;
-use crate::api::orders::MemberCountView;
-use crate::api::views::{MemberView, MembersView};
 use anyhow::{bail, ensure};
+use tidegate_api::lenient::Lenient;
+use tidegate_api::orders::MemberCountView;
+use tidegate_api::views::{MemberView, MembersView};
 use tidegate_tier::members::view::{MemberState, is_old_process};
 use tidegate_tier::problems::{ProblemCause, Severity};
 

@@ -1,19 +1,6 @@
 //! HTTP client of the admin API, for the commands that query a running instance. Blocking, with one deadline and a size limit per request.
 //! Only plain http: the token is sent unencrypted, so use it on loopback or through a tunnel.
 
-use crate::api::bans::{BannedView, BansView};
-use crate::api::client_query::{ID_BYTES, beginning};
-use crate::api::clients::{ClientsView, client_path};
-use crate::api::closing::ClosingView;
-use crate::api::events::EventsView;
-use crate::api::name::{InstanceLevelView, NameView};
-use crate::api::orders::{KickView, LogView, OrderView};
-use crate::api::problems::ProblemsView;
-use crate::api::route::{FORCE, NO_SUCH_PATH};
-use crate::api::url::encoded;
-use crate::api::views::{
-    DrainsView, ErrorView, MembersView, PoolView, PoolsView, ReadinessView, ReloadView, StatusView,
-};
 use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
@@ -28,6 +15,19 @@ use std::io;
 use std::marker::PhantomData;
 use std::pin::pin;
 use std::time::Duration;
+use tidegate_api::bans::{BannedView, BansView};
+use tidegate_api::client_query::{ID_BYTES, beginning};
+use tidegate_api::clients::{ClientsView, client_path};
+use tidegate_api::closing::ClosingView;
+use tidegate_api::events::EventsView;
+use tidegate_api::name::{InstanceLevelView, NameView};
+use tidegate_api::orders::{KickView, LogView, OrderView};
+use tidegate_api::problems::ProblemsView;
+use tidegate_api::route::{FORCE, NO_SUCH_PATH};
+use tidegate_api::url::encoded;
+use tidegate_api::views::{
+    DrainsView, ErrorView, MembersView, PoolView, PoolsView, ReadinessView, ReloadView, StatusView,
+};
 use tidegate_runtime::secret::Secret;
 use tidegate_runtime::units::format_duration;
 use tidegate_tier::orders::resolve::OrderRequest;

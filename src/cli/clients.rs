@@ -9,14 +9,14 @@ use super::output::{
 };
 use super::remote::{AdminArgs, WideArgs, terminal_safe};
 use super::{print_line, try_print_line};
-use crate::api::client_query::ClientSelector;
-use crate::api::clients::ClientsView;
-use crate::api::views::PoolsView;
 use anyhow::bail;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
+use tidegate_api::client_query::ClientSelector;
+use tidegate_api::clients::ClientsView;
+use tidegate_api::views::PoolsView;
 use tidegate_runtime::units::format_duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::network::{InvalidNetwork, Network};

@@ -5,12 +5,12 @@
 
 use super::absent::is_excused;
 use super::api_client::{Client, ClientError};
-use crate::api::closing::{ClosingMemberView, ClosingView, JobView};
-use crate::api::lenient::Lenient;
-use crate::api::orders::OrderView;
-use crate::api::views::{MembersView, PoolsView};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tidegate_api::closing::{ClosingMemberView, ClosingView, JobView};
+use tidegate_api::lenient::Lenient;
+use tidegate_api::orders::OrderView;
+use tidegate_api::views::{MembersView, PoolsView};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::view::MemberState;
 

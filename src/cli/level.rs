@@ -6,10 +6,10 @@ use super::eprint_line;
 use super::output::{instance_level_lines, kick_lines, level_line, reassigned_line};
 use super::print_line;
 use super::remote::{AdminArgs, terminal_safe};
-use crate::api::orders::MemberCountView;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
+use tidegate_api::orders::MemberCountView;
 
 /// Which pool, and how fast.
 #[derive(Debug, Args)]

@@ -4,7 +4,6 @@ use super::argument::ArgumentError;
 use super::output::name_lines;
 use super::print_line;
 use super::remote::{AdminArgs, terminal_safe};
-use crate::api::name::NameView;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use hickory_proto::op::{Message, Query, ResponseCode};
@@ -13,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
+use tidegate_api::name::NameView;
 use tidegate_tier::name::answer::Standing;
 use tidegate_wire::dns::absolute_name;
 

@@ -6,11 +6,11 @@ use super::argument::{ArgumentError, span_of};
 use super::output::{drain_lines, empty_lines};
 use super::remote::AdminArgs;
 use super::wait::wait;
-use crate::api::orders::OrderView;
 use anyhow::Context as _;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use std::time::Duration;
+use tidegate_api::orders::OrderView;
 use tidegate_tier::orders::resolve::{OrderRefusal, OrderRequest};
 use tidegate_tier::orders::{EndpointOverride, REASON_BYTES_MAX};
 

@@ -6,12 +6,12 @@ use super::output::{plain, reload_lines};
 use super::remote::{AdminArgs, terminal_safe};
 use super::service::{self, ServiceReload};
 use super::{CliError, print_line};
-use crate::api::views::{MemberView, ReloadView};
 use anyhow::anyhow;
 use clap::Args;
 use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tidegate_api::views::{MemberView, ReloadView};
 use tidegate_runtime::error_chain::Chain;
 use tidegate_tier::members::view::{MemberState, is_old_process};
 

@@ -7,8 +7,6 @@ use super::output::{
 };
 use super::print_line;
 use super::watch::WatchArgs;
-use crate::api::problems::ProblemsView;
-use crate::api::views::{ChangeView, OutageView, PoolView, ReadinessView, StatusView};
 use crate::config::{Config, differences};
 use crate::process::reload::needs_restart;
 use anyhow::{Context as _, anyhow, bail};
@@ -20,6 +18,8 @@ use std::ffi::OsString;
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
+use tidegate_api::problems::ProblemsView;
+use tidegate_api::views::{ChangeView, OutageView, PoolView, ReadinessView, StatusView};
 use tidegate_runtime::encoding;
 use tidegate_runtime::secret::Secret;
 

@@ -6,13 +6,13 @@ use super::empty::{EmptyRequest, EmptyWatch};
 use super::output::plain;
 use super::remote::AdminArgs;
 use super::{counted, eprint_line, print_line};
-use crate::api::orders::OrderView;
-use crate::api::views::PoolsView;
 use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
+use tidegate_api::orders::OrderView;
+use tidegate_api::views::PoolsView;
 use tidegate_runtime::units::format_duration;
 use tokio::time::Instant;
 

@@ -1,11 +1,11 @@
 //! Compares the seeds with the members once a second, and queries the addresses that no member advertises. [`SeedRoster`] decides.
 
 use super::inquiry::InquiryReply;
-use crate::api::member_reply::StatusReply;
-use crate::api::member_request::MemberRequest;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_api::member_reply::StatusReply;
+use tidegate_api::member_request::MemberRequest;
 use tidegate_runtime::clock::now;
 use tidegate_tier::members::roster::{Attendance, SeedAddresses, SeedRoster};
 use tidegate_tier::members::view::ClusterView;

@@ -5,9 +5,9 @@
 use super::context::ConfigContext;
 use super::environment::System;
 use super::table::ConfigTable;
-use crate::api::views::ChangeView;
 use serde_json::{Map, Value};
 use std::path::Path;
+use tidegate_api::views::ChangeView;
 use toml::de::DeTable;
 
 /// Every key whose value differs, in the order of the document. A listener, pool or table that was added or removed is shown

@@ -1,8 +1,6 @@
 //! Checks whether the other members answer and whether their clocks agree, for `tidegate check --host`.
 
 use super::host::HostFinding;
-use crate::api::member_reply::StatusReply;
-use crate::api::member_request::MemberRequest;
 use crate::cluster::{self, Seed, SeedError};
 use crate::config::Config;
 use crate::discovery::Resolver;
@@ -11,6 +9,8 @@ use arc_swap::ArcSwap;
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
+use tidegate_api::member_reply::StatusReply;
+use tidegate_api::member_request::MemberRequest;
 use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::error_chain::Chain;
 

@@ -4,11 +4,11 @@
 //! connects more often than the others in its row: each other name decrements its count, with a probability that falls as the count grows
 //! (`HeavyKeeper`, USENIX ATC 2018). So counts are never too high, and ten thousand clients that connect once displace no frequent one.
 
-use crate::api::client_query::{ID_BYTES, NAME_BYTES, beginning};
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use strum::IntoStaticStr;
+use tidegate_api::client_query::{ID_BYTES, NAME_BYTES, beginning};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::network::Network;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -1,6 +1,6 @@
 //! Names of a client for logs and operators, besides its id and address.
 
-use crate::api::client_query::{NAME_BYTES, beginning};
+use tidegate_api::client_query::{NAME_BYTES, beginning};
 
 /// User name, and names from TLS and the WebSocket upgrade. Most clients have one or none, so all share one allocation.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]

@@ -1,12 +1,12 @@
 //! The active configuration, as a value to watch for changes.
 
 use super::fingerprint::fingerprint;
-use crate::api::orders::ReloadOrder;
-use crate::api::views::ReloadView;
 use crate::config::Config;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Instant;
+use tidegate_api::orders::ReloadOrder;
+use tidegate_api::views::ReloadView;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::metrics::{self, DescriptorEncoder, Families, Metrics};
 use tokio::sync::{oneshot, watch};

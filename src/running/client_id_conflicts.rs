@@ -3,15 +3,15 @@
 
 use super::member_queries;
 use super::tier::Tier;
-use crate::api::client_query::{ClientQuery, ClientSelector};
-use crate::api::clients::ClientView;
-use crate::api::member_reply::ClientsReply;
-use crate::api::member_request::MemberRequest;
 use crate::pool::Pool;
 use crate::pool::client_id_conflicts::{OtherClient, SuspectedConflict};
 use serde::Deserialize as _;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_api::client_query::{ClientQuery, ClientSelector};
+use tidegate_api::clients::ClientView;
+use tidegate_api::member_reply::ClientsReply;
+use tidegate_api::member_request::MemberRequest;
 use tokio::time::sleep;
 
 /// The pause between two suspects, because each query makes all members visit all their connections.

@@ -1,10 +1,5 @@
 //! Queries and closes live connections for operators. Reads the workers' registries, so it costs nothing between queries.
 
-use crate::api::busiest::{BusiestView, busiest};
-use crate::api::client_query::{ClientQuery, ClientSelector, ClientSort};
-use crate::api::clients::{
-    CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, REFUSED_MAX, RefusalView,
-};
 use crate::closing::Closer;
 use crate::listener::WorkerSlot;
 use crate::pool::client_id_conflicts::OtherClient;
@@ -17,6 +12,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_api::busiest::{BusiestView, busiest};
+use tidegate_api::client_query::{ClientQuery, ClientSelector, ClientSort};
+use tidegate_api::clients::{
+    CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, REFUSED_MAX, RefusalView,
+};
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;

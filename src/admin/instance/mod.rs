@@ -8,19 +8,6 @@ pub(crate) mod views;
 
 use super::history::MetricHistory;
 use super::{AdminBackend, PendingSave, WalkingBackend};
-use crate::api::bans::{BanChange, BanError, BanOrder, BanView};
-use crate::api::client_query::{ClientQuery, ClientSelector};
-use crate::api::clients::ClientsView;
-use crate::api::closing::{ClosingMemberView, ClosingView};
-use crate::api::history::{HistoryQuery, HistoryView};
-use crate::api::listeners::ListenerView;
-use crate::api::member_request::MemberRequest;
-use crate::api::members::PendingResponses;
-use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
-use crate::api::orders::{OverrideError, ReloadOrder};
-use crate::api::views::{
-    DrainView, MemberView, MembersView, OutageView, PoolView, ReadinessView, ReloadView, StatusView,
-};
 use crate::closing::Closer;
 use crate::cluster::Cluster;
 use crate::listener::ConnectionLimit;
@@ -39,6 +26,19 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_api::bans::{BanChange, BanError, BanOrder, BanView};
+use tidegate_api::client_query::{ClientQuery, ClientSelector};
+use tidegate_api::clients::ClientsView;
+use tidegate_api::closing::{ClosingMemberView, ClosingView};
+use tidegate_api::history::{HistoryQuery, HistoryView};
+use tidegate_api::listeners::ListenerView;
+use tidegate_api::member_request::MemberRequest;
+use tidegate_api::members::PendingResponses;
+use tidegate_api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
+use tidegate_api::orders::{OverrideError, ReloadOrder};
+use tidegate_api::views::{
+    DrainView, MemberView, MembersView, OutageView, PoolView, ReadinessView, ReloadView, StatusView,
+};
 use tidegate_runtime::log::journal::Event;
 use tidegate_runtime::log::{self, LogLevelError, recorder};
 use tidegate_runtime::metrics::Metrics;

@@ -1,10 +1,10 @@
 //! The tier's own name and the levelling of instances, as operators see them.
 
 use super::InstanceBackend;
-use crate::api::name::{
+use hickory_proto::rr::Name;
+use tidegate_api::name::{
     InstanceLevelQuery, InstanceLevelView, InstanceLoadView, NameEntryView, NameView,
 };
-use hickory_proto::rr::Name;
 use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::name::answer::{NameEntry, Standing};
 use tidegate_tier::problems::{Problem, ProblemCause, Severity};

@@ -1,15 +1,15 @@
 //! Builds the admin API's views of pools and members.
 
-use crate::api::bans::BanView;
-use crate::api::views::{
-    DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, MissingView, PoolView,
-    SeenByView, SpreadView,
-};
 use crate::closing::{Closer, unfit_obstacle, vanished_obstacle};
 use crate::pool::{self, EndpointReport, comparable};
 use crate::running::fingerprint::combine;
 use crate::running::pools::RunningPool;
 use std::time::Duration;
+use tidegate_api::bans::BanView;
+use tidegate_api::views::{
+    DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, MissingView, PoolView,
+    SeenByView, SpreadView,
+};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::pool_state::takes_connections;
 use tidegate_tier::health::snapshot::EndpointState;

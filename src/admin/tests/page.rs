@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::admin::page::{PAGE, element};
-use crate::api::name::NameEntryView;
+use tidegate_api::name::NameEntryView;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::code_description;
 

@@ -2,12 +2,12 @@
 
 use super::cell::{by_address, bytes, listed, optional, plain, span};
 use super::columns::{Columns, Width};
-use crate::api::clients::{ClientView, ClientsView, EndView, RefusalView};
-use crate::api::events::{EventView, EventsView};
-use crate::api::members::AnsweredView;
-use crate::api::orders::{KickView, MemberCountView};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use tidegate_api::clients::{ClientView, ClientsView, EndView, RefusalView};
+use tidegate_api::events::{EventView, EventsView};
+use tidegate_api::members::AnsweredView;
+use tidegate_api::orders::{KickView, MemberCountView};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::code_description;
 use time::OffsetDateTime;

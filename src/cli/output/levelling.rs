@@ -1,8 +1,8 @@
 //! Lines about clients on other brokers or pools than new ones would get, for `tidegate level` and `tidegate pools`.
 
 use super::cell::{optional, plain, span};
-use crate::api::orders::KickView;
-use crate::api::views::{FallbackView, LevelView, PoolView};
+use tidegate_api::orders::KickView;
+use tidegate_api::views::{FallbackView, LevelView, PoolView};
 
 /// `tidegate level --rules --dry-run`
 pub(crate) fn reassigned_line(response: &KickView) -> String {

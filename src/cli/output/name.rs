@@ -2,9 +2,9 @@
 
 use super::cell::{optional, plain, span, yes_no};
 use super::columns::{Columns, Width};
-use crate::api::name::{InstanceLevelView, NameView};
 use std::fmt::Write as _;
 use std::net::IpAddr;
+use tidegate_api::name::{InstanceLevelView, NameView};
 
 /// The TTL that is suggested for the records in the parent zone.
 const DELEGATION_TTL_S: u32 = 3600;

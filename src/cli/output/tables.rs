@@ -4,17 +4,17 @@ use super::cell::{by_address, listed, milliseconds, optional, plain, rate, round
 use super::clients::closed_lines;
 use super::columns::{Columns, TableStyle, Width, labelled};
 use super::levelling::{fallback, uneven};
-use crate::api::bans::{BannedView, BansView};
-use crate::api::closing::JobView;
-use crate::api::history::{EndpointHistory, HistoryView};
-use crate::api::orders::OrderView;
-use crate::api::problems::ProblemView;
-use crate::api::views::{
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use tidegate_api::bans::{BannedView, BansView};
+use tidegate_api::closing::JobView;
+use tidegate_api::history::{EndpointHistory, HistoryView};
+use tidegate_api::orders::OrderView;
+use tidegate_api::problems::ProblemView;
+use tidegate_api::views::{
     DiscoveryView, DrainsView, EndpointView, MembersView, PoolView, ReadinessView, ReloadView,
     StatusView,
 };
-use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
 /// What the whole tier knows about pools. Empty for an instance of the first release.
 #[derive(Debug, Default)]

@@ -1,9 +1,9 @@
 //! Replaces each name by a stable pseudonym: `client-1`, `pool-2`, `address-3-private`. So a client can still be followed
 //! through the report.
 
-use crate::api::client_query::{NAME_BYTES, beginning};
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
+use tidegate_api::client_query::{NAME_BYTES, beginning};
 
 /// What a name belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,8 +1,8 @@
 //! Rates and plots from the responses of `/api/v1/history`.
 
 use super::table::{Cell, StyledText, Tone, display_width, sparkline};
-use crate::api::history::{HistoryView, InstanceHistory, Series};
 use crate::cli::output::rate;
+use tidegate_api::history::{HistoryView, InstanceHistory, Series};
 
 /// Width of a plot in a table.
 const SPARKLINE_WIDTH: usize = 10;

@@ -2,13 +2,6 @@
 //!
 //! An instance of an earlier release lacks some paths. Then the response is null, and the sections use the other responses.
 
-use crate::api::bans::BansView;
-use crate::api::clients::ClientsView;
-use crate::api::events::EventsView;
-use crate::api::history::HistoryView;
-use crate::api::listeners::ListenersView;
-use crate::api::problems::ProblemsView;
-use crate::api::views::{DrainsView, MembersView, PoolsView, StatusView};
 use crate::cli::api_client::{Client, ClientError};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
@@ -17,6 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
+use tidegate_api::bans::BansView;
+use tidegate_api::clients::ClientsView;
+use tidegate_api::events::EventsView;
+use tidegate_api::history::HistoryView;
+use tidegate_api::listeners::ListenersView;
+use tidegate_api::problems::ProblemsView;
+use tidegate_api::views::{DrainsView, MembersView, PoolsView, StatusView};
 use tokio::time::Instant;
 
 /// For queries of this instance.

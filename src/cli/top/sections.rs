@@ -4,13 +4,13 @@
 use super::history::{last, last_known, small_plot};
 use super::queries::TopResponses;
 use super::table::{Cell, Tone, TopTable};
-use crate::api::events::EventView;
-use crate::api::history::{EndpointHistory, InstanceHistory};
-use crate::api::problems::{ProblemView, Severity};
 use crate::cli::output::{bytes, clock, event_sentence, listed, milliseconds, plain, rate, span};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use strum::VariantArray;
+use tidegate_api::events::EventView;
+use tidegate_api::history::{EndpointHistory, InstanceHistory};
+use tidegate_api::problems::{ProblemView, Severity};
 use tidegate_runtime::clock::wall_ms;
 use tidegate_runtime::log::journal::Event;
 use tidegate_tier::members::view::MemberState;

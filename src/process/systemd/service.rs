@@ -11,7 +11,6 @@
 //!
 //! Earlier releases send `r` for a reload, and reload after any byte. They close connections that send nothing.
 
-use crate::api::orders::ReloadOrder;
 use crate::config::InstanceSettings;
 use crate::process::handover::HandoverSocket;
 use crate::running::active_config::{ReloadRequest, refused};
@@ -23,6 +22,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tidegate_api::orders::ReloadOrder;
 use tidegate_runtime::tasks::Tasks;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;

@@ -2,12 +2,12 @@
 //! change unexpectedly. With `instance.watch_files`, a changed file is reloaded automatically.
 
 use super::settled::stamp;
-use crate::api::orders::ReloadOrder;
 use crate::config::digest;
 use crate::running::active_config::{ConfigDrift, ConfigReceiver, ReloadRequest};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_api::orders::ReloadOrder;
 use tokio::sync::{mpsc, oneshot};
 
 /// A changed file is read when it is still the same at the next check, because then it is complete.

@@ -3,8 +3,8 @@
 pub(crate) mod cluster_updates;
 pub(crate) mod file;
 
-use crate::api::orders::OverrideError;
 use crate::running::pool_set::PoolSet;
+use tidegate_api::orders::OverrideError;
 use tidegate_runtime::orders::Orders;
 use tidegate_tier::balance::Eligibility;
 use tidegate_tier::orders::book::OrdersView;

@@ -78,13 +78,13 @@ fn views(members: &[MemberFacts]) -> Vec<ProblemView> {
 }
 
 /// The problems that follow from the facts of one instance.
-pub(crate) fn of_instance(facts: &MemberFacts) -> ProblemsView {
+pub fn of_instance(facts: &MemberFacts) -> ProblemsView {
     ProblemsView { problems: views(std::slice::from_ref(facts)), members: Vec::new() }
 }
 
 /// Serializes the response to another member: the facts, and the problems for a release that reads only those. If it is too long, drops the
 /// facts, and then the least severe problems.
-pub(crate) fn fitted(facts: MemberFacts, bytes_max: usize) -> Option<String> {
+pub fn fitted(facts: MemberFacts, bytes_max: usize) -> Option<String> {
     let mut problems = of_instance(&facts).problems;
     let (all, mut facts) = (problems.len(), Some(facts));
     loop {
@@ -100,7 +100,7 @@ pub(crate) fn fitted(facts: MemberFacts, bytes_max: usize) -> Option<String> {
 }
 
 /// The problems that follow from the facts of all members.
-pub(crate) fn of_tier(own: MemberFacts, others: &[MemberResponse]) -> Value {
+pub fn of_tier(own: MemberFacts, others: &[MemberResponse]) -> Value {
     let (mut facts, mut members) = (vec![own], Vec::new());
     for other in others {
         let (reply, status) = other.read_listed(|reply: &ProblemsReply| reply.is_cut);

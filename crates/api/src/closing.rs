@@ -84,7 +84,7 @@ pub struct ClosingView {
 }
 
 /// Serializes the response to another member. If it is too long, drops the last jobs.
-pub(crate) fn fitted(mut view: ClosingView, bytes_max: usize) -> Option<String> {
+pub fn fitted(mut view: ClosingView, bytes_max: usize) -> Option<String> {
     loop {
         let text = serde_json::to_string(&view).ok()?;
         if text.len() <= bytes_max {

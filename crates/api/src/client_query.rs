@@ -142,7 +142,7 @@ impl Default for ClientQuery {
 
 #[cfg(test)]
 mod tests {
-    use crate::api::client_query::*;
+    use crate::client_query::*;
 
     #[test]
     fn one_word_is_an_address_a_broker_a_range_or_a_client_id() {

@@ -28,7 +28,7 @@ pub struct EventsView {
 pub struct EventView {
     /// What happened, and when.
     #[serde(flatten)]
-    #[cfg_attr(test, schemars(with = "super::schema::Event"))]
+    #[cfg_attr(test, schemars(with = "super::schema::EventFields"))]
     pub event: Event,
     /// The instance where it happened.
     pub instance: String,

@@ -71,7 +71,7 @@ pub fn busiest(all: impl IntoIterator<Item = BusiestView>, limit: usize) -> Vec<
 }
 
 /// Adds the lists of the other members. Earlier releases send none.
-pub(crate) fn merge(own: &mut Value, others: &[MemberResponse], limit: usize) {
+pub fn merge(own: &mut Value, others: &[MemberResponse], limit: usize) {
     let replies = others.iter().filter_map(MemberResponse::read::<ClientsReply>);
     let all = replies
         .flat_map(|reply| reply.busiest)

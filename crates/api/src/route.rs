@@ -11,8 +11,10 @@ use tidegate_runtime::units::parse_duration;
 use tidegate_tier::orders::EndpointOverride;
 use tidegate_tier::orders::resolve::OrderRequest;
 
+/// What a request asks for. Texts are the variable segments of its path.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Route<'p> {
+#[expect(missing_docs, reason = "each variant is a path of docs/api.md")]
+pub enum Route<'p> {
     Page,
     Health,
     Ready,
@@ -50,7 +52,7 @@ pub(crate) enum Route<'p> {
 
 /// The authorization and the methods of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RouteAccess {
+pub enum RouteAccess {
     /// No token: health checks have none, and neither does a browser that loads the page which asks for it.
     Open,
     /// Requires the token, if one is configured.
@@ -62,7 +64,8 @@ pub(crate) enum RouteAccess {
 }
 
 impl RouteAccess {
-    pub(crate) fn allows(self, method: &Method) -> bool {
+    /// Whether such a route is served with this method.
+    pub fn allows(self, method: &Method) -> bool {
         match self {
             // HAProxy's `option httpchk` sends OPTIONS by default.
             Self::Open => [Method::GET, Method::HEAD, Method::OPTIONS].contains(method),
@@ -72,12 +75,13 @@ impl RouteAccess {
         }
     }
 
-    pub(crate) const fn writes(self) -> bool {
+    /// Whether such a route needs the token for writing.
+    pub const fn writes(self) -> bool {
         matches!(self, Self::Write | Self::Delete)
     }
 
     /// The value of `Allow`, also used in messages.
-    pub(crate) const fn methods(self) -> &'static str {
+    pub const fn methods(self) -> &'static str {
         match self {
             Self::Open => "GET, HEAD, OPTIONS",
             Self::Read => "GET, HEAD",
@@ -166,7 +170,7 @@ fn matched<'p>(pattern: &str, path: &'p str) -> Option<Cow<'p, str>> {
 impl<'p> Route<'p> {
     /// `None`: no such path. If the path exists but not with this method, the returned access does not allow the method
     /// ([`RouteAccess::allows`]).
-    pub(crate) fn parse(method: &Method, path: &'p str) -> Option<(RouteAccess, Self)> {
+    pub fn parse(method: &Method, path: &'p str) -> Option<(RouteAccess, Self)> {
         // A trailing slash is ignored.
         let bare = path.strip_suffix('/');
         let bare = bare.filter(|bare| !bare.is_empty() && !bare.ends_with('/'));
@@ -185,7 +189,7 @@ impl<'p> Route<'p> {
 }
 
 /// The valid paths, as hints for a wrong one.
-pub(crate) fn paths() -> Vec<String> {
+pub fn paths() -> Vec<String> {
     let describe = |(access, path, query, _): RouteEntry| {
         let method = if access.writes() { format!("{} ", access.methods()) } else { String::new() };
         format!("{method}{path}{query}")
@@ -194,35 +198,36 @@ pub(crate) fn paths() -> Vec<String> {
 }
 
 /// The valid query of a command for an endpoint, for messages.
-pub(crate) fn query_of(command: &str) -> &'static str {
+pub fn query_of(command: &str) -> &'static str {
     let ending = format!("/ADDRESS/{command}");
     let entry = ROUTES.into_iter().find(|(_, path, ..)| path.ends_with(&ending));
     entry.map_or("", |(_, _, query, _)| query)
 }
 
 /// Error message for an unknown path. Commands recognise it, also those of other releases, so it must not change.
-pub(crate) const NO_SUCH_PATH: &str = "no such path";
+pub const NO_SUCH_PATH: &str = "no such path";
 
 /// The query key that drains a pool's last endpoint.
-pub(crate) const FORCE: &str = "?force";
+pub const FORCE: &str = "?force";
 
 /// The query of an order for an endpoint.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct OverrideQuery<'q> {
-    pub(crate) pool: Option<Cow<'q, str>>,
+pub struct OverrideQuery<'q> {
+    /// The only pool that the order applies to.
+    pub pool: Option<Cow<'q, str>>,
     pub(crate) lasts: Option<Duration>,
     pub(crate) reason: Option<Cow<'q, str>>,
     /// `value=N`, for weight and max
-    pub(crate) value: Option<Cow<'q, str>>,
+    pub value: Option<Cow<'q, str>>,
     /// `rate=N`, for empty
-    pub(crate) rate: Option<u32>,
+    pub rate: Option<u32>,
     /// `force`: even if no other endpoint accepts clients
-    pub(crate) force: bool,
+    pub force: bool,
 }
 
 impl<'q> OverrideQuery<'q> {
     /// Rejects unknown keys: ignoring a misspelt one would drain the endpoint in ALL pools, or forever.
-    pub(crate) fn parse(query: &'q str) -> Option<Self> {
+    pub fn parse(query: &'q str) -> Option<Self> {
         let mut parsed = Self::default();
         parse_query(query, |key, value| match (key, value) {
             (_, Some(value)) if value.is_empty() => None,
@@ -241,7 +246,7 @@ impl<'q> OverrideQuery<'q> {
     }
 
     /// Builds the order for an endpoint from the query.
-    pub(crate) fn order<'o>(
+    pub fn order<'o>(
         &'o self,
         endpoint: &'o str,
         what: EndpointOverride,

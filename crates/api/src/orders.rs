@@ -100,7 +100,7 @@ pub enum ReloadOrder {
 
 impl ReloadOrder {
     /// Reads the query of a request.
-    pub(crate) fn parse(query: &str) -> Option<Self> {
+    pub fn parse(query: &str) -> Option<Self> {
         match query {
             "" => Some(Self::Take),
             "check" => Some(Self::Check),
@@ -121,7 +121,7 @@ pub enum OverrideError {
 }
 
 /// The number of connections that each member closes for all of the queries, and the sum.
-pub(crate) async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> KickView {
+pub async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> KickView {
     let mut others: BTreeMap<String, (bool, u64)> = BTreeMap::new();
     for responses in queries {
         for response in responses.await {
@@ -146,7 +146,7 @@ mod tests {
 
     #[tokio::test]
     async fn counts_add_up_and_a_member_that_misses_one_query_has_not_answered() {
-        use crate::api::members::MemberResponse;
+        use crate::members::MemberResponse;
         let query = |counts: [Option<u64>; 2]| -> PendingResponses {
             let responses = ["lb-2", "lb-3"].into_iter().zip(counts).map(|(member, count)| {
                 let response = count.map(|count| serde_json::json!({ "connections": count }));

@@ -65,7 +65,7 @@ struct ConfigView {}
 // The fields of `tidegate_runtime::log::journal::Event`, whose crate does not know `schemars`.
 #[derive(Default, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Event {
+pub(crate) struct EventFields {
     /// Sequence number in this instance, from 1.
     number: u64,
     /// Unix milliseconds, by the instance's clock.
@@ -163,7 +163,7 @@ fn document() -> Value {
 
 #[test]
 fn the_published_schema_is_that_of_the_views() {
-    let file = "docs/api.schema.json";
+    let file = "../../docs/api.schema.json";
     let text = format!("{:#}\n", document());
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(file, &text).unwrap();

@@ -10,24 +10,27 @@ use serde_json::Value;
 /// To `Status`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct StatusReply {
-    pub(crate) instance: String,
+pub struct StatusReply {
+    /// The member's name.
+    pub instance: String,
     /// It accepts `Reload`. Earlier releases ignore that request.
-    pub(crate) reloads: bool,
+    pub reloads: bool,
 }
 
 /// To the requests that close connections, or count them.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct CountReply {
-    pub(crate) connections: u64,
+pub struct CountReply {
+    /// How many the member has selected.
+    pub connections: u64,
 }
 
 /// To `Clients`: the part of [`super::clients::ClientsView`] that is merged. Earlier releases send neither `refused` nor `busiest`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct ClientsReply {
-    pub(crate) clients: Vec<Value>,
+pub struct ClientsReply {
+    /// As the member sent them, so that fields of a later release are passed on.
+    pub clients: Vec<Value>,
     pub(crate) refused: Vec<Value>,
     pub(crate) busiest: Vec<Value>,
     pub(crate) cursor: Option<String>,
@@ -57,10 +60,12 @@ pub(crate) struct ProblemsReply {
 /// To `Reload`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum ReloadReply {
+pub enum ReloadReply {
     /// There is no result.
     Failed {
+        /// The cause, for operators.
         error: String,
     },
+    /// The result of the reload, whether it was applied or refused.
     Done(ReloadView),
 }

@@ -15,7 +15,8 @@ pub struct LevelQuery {
 }
 
 impl LevelQuery {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    /// `None`: the query has an unknown key or an invalid value.
+    pub fn parse(text: &str) -> Option<Self> {
         let mut query = Self::default();
         parse_query(text, |key, value| {
             match (key, value) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidegate_runtime::units::parse_duration;
 
 /// The valid query keys, for error messages.
-pub(crate) const QUERY: &str = "?tier&span=1h&points=120";
+pub const QUERY: &str = "?tier&span=1h&points=120";
 
 const SPAN_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -27,7 +27,7 @@ pub struct HistoryQuery {
 }
 
 /// Parses a query; the error is the part that is not understood.
-pub(crate) fn parse(query: &str) -> Result<(QueryScope, HistoryQuery), &str> {
+pub fn parse(query: &str) -> Result<(QueryScope, HistoryQuery), &str> {
     let mut scope = QueryScope::default();
     let mut found = HistoryQuery { span: HOUR, points: 120 };
     parse_query(query, |key, value| {
@@ -117,7 +117,7 @@ pub struct EndpointHistory {
 }
 
 /// Serializes the response to another member. If it is too long, drops points first, then brokers.
-pub(crate) fn fitted(
+pub fn fitted(
     history: impl Fn(HistoryQuery) -> HistoryView,
     mut query: HistoryQuery,
     bytes_max: usize,
@@ -142,7 +142,7 @@ pub(crate) fn fitted(
 }
 
 /// Merges the responses of all members.
-pub(crate) fn merge(mut own: HistoryView, others: Vec<MemberResponse>) -> Value {
+pub fn merge(mut own: HistoryView, others: Vec<MemberResponse>) -> Value {
     let mut members = Vec::new();
     // For each broker, the connect rate of the member whose median is used.
     let rate = |endpoint: &EndpointHistory| endpoint.connects_per_s.clone();

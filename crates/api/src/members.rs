@@ -8,16 +8,16 @@ use std::pin::Pin;
 
 /// The part of a query that selects members and the meaning of the client's name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct QueryScope {
+pub struct QueryScope {
     /// Query all members, not only this one.
-    pub(crate) tier: bool,
+    pub tier: bool,
     /// The selector is a client id, even if it looks like an address.
     pub(crate) is_id: bool,
 }
 
 impl QueryScope {
     /// Interprets the segment of the path that names a client.
-    pub(crate) fn selector(self, segment: &str) -> ClientSelector {
+    pub fn selector(self, segment: &str) -> ClientSelector {
         if self.is_id { ClientSelector::id(segment) } else { ClientSelector::of(segment) }
     }
 }
@@ -46,7 +46,7 @@ pub struct MemberResponse {
 
 impl MemberResponse {
     /// Its reply as a type of [`super::member_reply`]. `None`: there is none, or it has another form.
-    pub(crate) fn read<R: DeserializeOwned>(&self) -> Option<R> {
+    pub fn read<R: DeserializeOwned>(&self) -> Option<R> {
         R::deserialize(self.response.as_ref()?).ok()
     }
 

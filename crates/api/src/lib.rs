@@ -5,6 +5,9 @@
 //! A command also reads the views of other releases. So a missing field has its default, an unknown one is ignored, and a word of a fixed
 //! set is `lenient`. `schema` writes docs/api.schema.json from the views; the comments of their fields are its descriptions.
 
+// Exceptions use `expect`, which warns when they are no longer needed.
+#![warn(clippy::allow_attributes)]
+
 pub mod bans;
 pub mod busiest;
 pub mod client_query;
@@ -15,14 +18,14 @@ pub mod history;
 pub mod lenient;
 pub mod level;
 pub mod listeners;
-pub(crate) mod member_reply;
+pub mod member_reply;
 pub mod member_request;
 pub mod members;
 pub mod name;
 pub mod orders;
 pub mod problems;
-pub(crate) mod route;
+pub mod route;
 #[cfg(test)]
 mod schema;
-pub(crate) mod url;
+pub mod url;
 pub mod views;

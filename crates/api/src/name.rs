@@ -83,7 +83,8 @@ pub struct InstanceLevelQuery {
 impl InstanceLevelQuery {
     pub(crate) const FORM: &str = "?rate=N&dry_run";
 
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    /// `None`: the query has an unknown key or an invalid value.
+    pub fn parse(text: &str) -> Option<Self> {
         let mut query = Self::default();
         let parsed = parse_query(text, |key, value| {
             match (key, value) {
