@@ -34,7 +34,6 @@ pub mod cluster;
 pub mod discovery;
 pub mod health;
 pub mod pool;
-pub mod tls;
 // Small modules that several layers need.
 pub mod reactor;
 mod release;

@@ -3,7 +3,6 @@
 //! A parameter instead of `std::env` and `std::fs`, so that tests are hermetic and a reload can be tried on files that
 //! do not exist yet.
 
-use crate::tls;
 use rustix::process::{Resource, getegid, geteuid, getgroups, getrlimit};
 use std::fs::Metadata;
 use std::io::{self, Read};
@@ -12,6 +11,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use tidegate_runtime::units::format_size;
+use tidegate_tls as tls;
 
 /// The largest file that is read, in bytes. A bundle of several hundred CA certificates fits four times; a device file or
 /// a log that was named by mistake does not fill the memory.

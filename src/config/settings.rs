@@ -6,7 +6,6 @@ use crate::health;
 use crate::listener;
 use crate::pool;
 pub use crate::relay::AccessLog;
-use crate::tls::{self, TicketKeys};
 use hickory_proto::rr::Name;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
@@ -15,6 +14,7 @@ use std::time::Duration;
 use tidegate_runtime::log::LogFormat;
 use tidegate_runtime::secret::Secret;
 use tidegate_tier::admission::violations::Settings as ViolationSettings;
+use tidegate_tls::{self as tls, TicketKeys};
 use tidegate_wire::dns::ZoneRecord;
 
 /// A valid configuration.

@@ -2,10 +2,10 @@
 
 use super::access::access_list::ListFiles;
 use crate::relay;
-use crate::tls;
 use std::net::SocketAddr;
 use tidegate_tier::admission::Prefixes;
 use tidegate_tier::rules::Rule;
+use tidegate_tls as tls;
 
 /// `[[listeners]]`
 #[derive(Clone, Debug, PartialEq)]

@@ -14,13 +14,13 @@ use crate::relay::{AbuseTracker, ListenerContext, MigratedConnection};
 use crate::running::contexts::ContextDependencies;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
 use crate::running::pool_set::PoolSet;
-use crate::tls::{self, CertificateError, Store};
 use crate::wills::Wills;
 use arc_swap::ArcSwap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use tidegate_runtime::metrics::{LiveCollector, Metrics};
+use tidegate_tls::{self as tls, CertificateError, Store};
 use tokio_util::sync::CancellationToken;
 
 /// Why a listener cannot start.

@@ -7,12 +7,12 @@ use super::registry::ConnectionRegistry;
 use super::settings::{AccessLog, Settings};
 use super::worker_clock::WorkerClock;
 use crate::pool::{Pool, Zones};
-use crate::tls;
 use crate::wills::Wills;
 use std::sync::Arc;
 use tidegate_runtime::metrics::{ListenerTallies, RuleTallies};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::rules::{ClientFacts, Rule};
+use tidegate_tls as tls;
 use tidegate_wire::server_names::ServerNames;
 
 /// What logs, metrics and `tidegate why` show as the rule for clients of `tls.legacy_pool`.

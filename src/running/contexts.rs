@@ -9,11 +9,11 @@ use crate::relay::{
     AbuseTracker, ConnectionOrigin, LEGACY_RULE, ListenerContext, MqttRules, SniRoutes,
     ZoneContexts,
 };
-use crate::tls::Store;
 use crate::wills::Wills;
 use std::sync::Arc;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::rules::Rule;
+use tidegate_tls::Store;
 
 /// What the contexts of all listeners have in common.
 pub(crate) struct ContextDependencies<'a> {

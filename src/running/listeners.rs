@@ -1,10 +1,10 @@
 //! The listeners that accept clients now. Their sockets are in `process::listener_set`, because they pass from process to process.
 
 use crate::listener::{AccessList, Settings};
-use crate::tls::Store;
 use arc_swap::ArcSwap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tidegate_tls::Store;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ActiveListener {

@@ -9,7 +9,7 @@ use crate::config::settings::PoolConfig;
 use crate::config::table::ConfigTable;
 use crate::listener::Settings;
 use crate::pool::{Affinity, Transport};
-use crate::tls::MinVersion;
+use tidegate_tls::MinVersion;
 
 /// The two keys in `listeners.tls`.
 #[derive(Default)]

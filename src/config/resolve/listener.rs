@@ -338,7 +338,7 @@ fn tls_termination(
     protocol: ListenerProtocol,
     pool_names: &[String],
     relay: &mut relay::Settings,
-) -> Option<(crate::tls::ServerSettings, LegacyKeys)> {
+) -> Option<(tidegate_tls::ServerSettings, LegacyKeys)> {
     let read = |table: &ConfigTable<'_>| {
         let timeout = table.key(
             "handshake_timeout",
@@ -352,7 +352,10 @@ fn tls_termination(
             tls::tls(table, protocol),
             LegacyKeys::read(table, |value| known_pool(value, pool_names)),
         );
-        Some((crate::tls::ServerSettings { legacy_pool: legacy.pool.clone(), ..settings? }, legacy))
+        Some((
+            tidegate_tls::ServerSettings { legacy_pool: legacy.pool.clone(), ..settings? },
+            legacy,
+        ))
     };
     listener.declare("tls", || {
         let word = ValueForm::Words(vec![PASSTHROUGH.to_owned()]);

@@ -7,7 +7,7 @@ use crate::config::table::ConfigTable;
 use crate::discovery::Source;
 use crate::health::{LoadSettings, Login, Measure};
 use crate::pool::OutlierSettings;
-use crate::tls::OutboundTls;
+use tidegate_tls::OutboundTls;
 
 /// The placeholder for an endpoint's address in `load.url`.
 const ADDRESS_PLACEHOLDER: &str = "://{address}";

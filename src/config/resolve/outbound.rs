@@ -7,8 +7,8 @@ use crate::config::environment::files;
 use crate::config::key::{KeyDefault, TEXT, ValueType, boolean, file};
 use crate::config::table::ConfigTable;
 use crate::discovery::Source;
-use crate::tls::{OutboundSettings, OutboundTls, check_outbound};
 use rustls::pki_types::ServerName;
+use tidegate_tls::{OutboundSettings, OutboundTls, check_outbound};
 
 /// Reads the table and the files that it names. `None`: mistakes have been reported.
 pub(super) fn outbound(table: &ConfigTable<'_>, source: Option<&Source>) -> Option<OutboundTls> {

@@ -10,13 +10,13 @@ use crate::config::key::{
 use crate::config::table::ConfigTable;
 use crate::config::value::unknown_word;
 use crate::listener::ListenerProtocol;
-use crate::tls::{
-    self, CipherOrder, ClientAuth, ClientSettings, CrlExpired, GROUPS, MinVersion, PairSettings,
-    ServerSettings, TicketKeys, TlsFinding, TlsReport,
-};
 use rustls::CipherSuite;
 use serde_json::Value as Json;
 use std::path::PathBuf;
+use tidegate_tls::{
+    self as tls, CipherOrder, ClientAuth, ClientSettings, CrlExpired, GROUPS, MinVersion,
+    PairSettings, ServerSettings, TicketKeys, TlsFinding, TlsReport,
+};
 
 /// Longest protocol name of ALPN (RFC 7301 §3.1).
 const ALPN_BYTES_MAX: usize = 255;

@@ -6,7 +6,6 @@ use super::messages::{
 use super::socket_path;
 use crate::listener;
 use crate::relay::{ConnectionState, POSITION_LAYOUT, Sockets};
-use crate::tls;
 use crate::wills::SealedWill;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
@@ -19,6 +18,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tls as tls;
 
 /// The timeout for each message of the old process, which may be busy.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,6 @@ use super::messages::{
 };
 use super::socket_path;
 use crate::relay::{MigratedConnection, POSITION_LAYOUT, Sockets};
-use crate::tls;
 use crate::wills::{ExportedWill, SuccessorLink, Wills};
 use std::io;
 use std::net::SocketAddr;
@@ -16,6 +15,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tls as tls;
 use tokio::net::UnixListener;
 
 /// Time for the new process to read its files and wait for its probes.

@@ -15,7 +15,6 @@ use crate::process::listener_set::log_certificates;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::RunningPool;
-use crate::tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -24,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::secret::Secret;
+use tidegate_tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
 use tokio::task::{self, JoinError, JoinSet};
 use tokio::time::Instant;
 

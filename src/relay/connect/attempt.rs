@@ -11,7 +11,6 @@ use crate::relay::context::ListenerContext;
 use crate::relay::forward::framing::Framing;
 use crate::relay::forward::stream::Stream;
 use crate::relay::socket::Socket;
-use crate::tls::{OutboundTls, TlsFacts};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,6 +21,7 @@ use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::local_addresses;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
+use tidegate_tls::{OutboundTls, TlsFacts};
 use tidegate_wire::mqtt::{Decoded, FirstReply, decode_first_reply};
 use tidegate_wire::proxy_protocol::{Header, TlsInfo, Tlvs, encode_v1, encode_v2};
 use tidegate_wire::websocket::{

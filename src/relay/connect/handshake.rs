@@ -2,11 +2,11 @@
 
 use crate::reactor::waker::Waker;
 use crate::relay::forward::stream::{ReadOutcome, Stream};
-use crate::tls::{OpenedRecords, TlsError, TlsState};
 use std::future::poll_fn;
 use std::io;
 use std::task::{Poll, ready};
 use std::time::Duration;
+use tidegate_tls::{OpenedRecords, TlsError, TlsState};
 use tidegate_wire::buffers::{ReadBuffers, with_scratch};
 use tokio::time::Instant;
 

@@ -1,11 +1,11 @@
 //! TLS and WebSocket between the application's bytes and a socket.
 
 use super::framing::{Framing, FramingEnd};
-use crate::tls::TlsState;
 use crate::wills::{BrokerTransport, SocketReader};
 use std::io;
 use std::ops::Range;
 use tidegate_tier::wills::HoldEnding;
+use tidegate_tls::TlsState;
 use tidegate_wire::buffers::ReadBuffers;
 use tidegate_wire::mqtt::{DISCONNECT, PINGREQ};
 

@@ -9,7 +9,6 @@ use crate::relay::kernel::{
     PeerClose, TcpKeepalive, acknowledge, bound_kernel_buffers, clear_user_timeout,
 };
 use crate::relay::socket::Socket;
-use crate::tls::TlsState;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use std::future::poll_fn;
 use std::io;
@@ -18,6 +17,7 @@ use std::os::fd::OwnedFd;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
+use tidegate_tls::TlsState;
 use tidegate_wire::buffers::{Payload, ReadBuffers, with_scratch};
 use tidegate_wire::websocket::CloseCode;
 use tokio::time::Instant;

@@ -1,0 +1,195 @@
+//! The rules for a client's path of certificates that webpki does not apply, and OpenSSL does.
+//!
+//! webpki keeps only the name and the key of a certificate in `client_ca`, so it would let any of them sign anything. Here the limits of
+//! such a certificate apply like those of an intermediate, and so do the limits of the certificates in `client_ca` that have signed it.
+
+use super::name_constraints;
+use crate::files::facts::CertificateFacts;
+use crate::files::validity::date;
+use crate::profile::{NotACa, Profile};
+
+/// Most certificates of `client_ca` that are checked for one path. CAs that have signed each other allow very many ways to a root.
+const STEPS_MAX: usize = 64;
+
+/// Why a path with valid signatures is refused.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{holder} {fault}")]
+pub(crate) struct PathRefusal {
+    holder: Holder,
+    fault: Fault,
+}
+
+/// The certificate that has a fault.
+#[derive(Clone, Debug, thiserror::Error)]
+enum Holder {
+    #[error("the client's certificate")]
+    Client,
+    #[error("an intermediate of the client")]
+    Intermediate,
+    #[error("{0} in client_ca")]
+    Listed(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Fault {
+    #[error("has a malformed or repeated extension; sign it again")]
+    Malformed,
+    #[error("has a keyUsage without digitalSignature; sign it again")]
+    KeyUsage,
+    #[error("has an nsCertType that does not allow TLS clients; sign it again")]
+    NetscapeType,
+    #[error("may not sign the client's chain, because {0}")]
+    NotACa(NotACa),
+    #[error("has an extendedKeyUsage without clientAuth, so it may not sign for clients")]
+    Purpose,
+    #[error("has an unknown critical extension, so it may not sign for clients")]
+    UnknownCritical,
+    #[error("allows fewer intermediates below it (pathlen) than the client's chain has")]
+    PathLength,
+    #[error("may not sign a name in the client's chain, by its nameConstraints")]
+    NameOutside,
+    #[error(
+        "has nameConstraints that cannot be applied to a name in the client's chain, such as an otherName or a URI without a host"
+    )]
+    NameUnsupported,
+    #[error("expired on {}; add the new CA to client_ca", date(*.0))]
+    AuthorityExpired(i64),
+    #[error("is not valid before {}", date(*.0))]
+    AuthorityNotYetValid(i64),
+    #[error("has too many ways to a root; remove certificates that sign each other")]
+    TooManyPaths,
+}
+
+/// A certificate in `client_ca`.
+#[derive(Debug)]
+pub(super) struct ListedCertificate {
+    pub(super) facts: CertificateFacts,
+    /// The positions of the others that have signed it. A root has none, and neither has an intermediate whose root is not in the file.
+    pub(super) issuers: Vec<usize>,
+}
+
+/// Checks a path whose signatures are valid. `sent` is the client's certificate and then its intermediates, and the last of them was signed
+/// by `listed[anchor]`. `now` is in seconds since the epoch.
+pub(super) fn check(
+    sent: &[&[u8]],
+    listed: &[ListedCertificate],
+    anchor: usize,
+    now: i64,
+) -> Result<(), PathRefusal> {
+    let mut below = Vec::with_capacity(sent.len() + 1);
+    for certificate in sent {
+        let holder = if below.is_empty() { Holder::Client } else { Holder::Intermediate };
+        let checked = Profile::read(certificate).ok_or(Fault::Malformed).and_then(|profile| {
+            if below.is_empty() { check_client(&profile) } else { check_issuer(&profile, &below) }?;
+            Ok(profile)
+        });
+        below.push(checked.map_err(|fault| PathRefusal { holder, fault })?);
+    }
+    // A device's own certificate need not be a CA to vouch for itself.
+    if sent == [&*listed[anchor].facts.der] {
+        return Ok(());
+    }
+    Ascent { listed, now, below, keys: Vec::new(), steps: 0 }.climb(anchor)
+}
+
+/// The way up through the certificates of `client_ca`.
+struct Ascent<'a> {
+    listed: &'a [ListedCertificate],
+    now: i64,
+    /// The path so far, beginning with the client.
+    below: Vec<Profile<'a>>,
+    /// The keys of its listed certificates.
+    keys: Vec<&'a [u8]>,
+    steps: usize,
+}
+
+impl<'a> Ascent<'a> {
+    /// Checks a listed certificate as the next issuer. If others have signed it, one of them has to pass, too.
+    fn climb(&mut self, at: usize) -> Result<(), PathRefusal> {
+        let ListedCertificate { facts, issuers } = &self.listed[at];
+        let profile = self
+            .check_listed(facts)
+            .map_err(|fault| PathRefusal { holder: Holder::Listed(facts.name.clone()), fault })?;
+        self.below.push(profile);
+        self.keys.push(&facts.public_key);
+        let mut outcome = Ok(());
+        for issuer in issuers {
+            if !self.keys.contains(&&*self.listed[*issuer].facts.public_key) {
+                outcome = self.climb(*issuer);
+                if outcome.is_ok() {
+                    break;
+                }
+            }
+        }
+        self.keys.pop();
+        self.below.pop();
+        outcome
+    }
+
+    fn check_listed(&mut self, facts: &'a CertificateFacts) -> Result<Profile<'a>, Fault> {
+        self.steps += 1;
+        if self.steps > STEPS_MAX {
+            return Err(Fault::TooManyPaths);
+        }
+        let profile = Profile::read(&facts.der).ok_or(Fault::Malformed)?;
+        check_issuer(&profile, &self.below)?;
+        match facts.validity {
+            Some((begin, _)) if self.now < begin => Err(Fault::AuthorityNotYetValid(begin)),
+            Some((_, end)) if self.now > end => Err(Fault::AuthorityExpired(end)),
+            _ => Ok(profile),
+        }
+    }
+}
+
+fn check_client(client: &Profile<'_>) -> Result<(), Fault> {
+    if !client.allows_handshakes() {
+        return Err(Fault::KeyUsage);
+    }
+    if client.has_client_type() { Ok(()) } else { Err(Fault::NetscapeType) }
+}
+
+/// Whether a certificate may sign for any client at all.
+pub(super) fn check_authority(authority: &Profile<'_>) -> Result<(), Fault> {
+    authority.may_sign().map_err(Fault::NotACa)?;
+    if authority.has_unknown_critical {
+        return Err(Fault::UnknownCritical);
+    }
+    if authority.allows_client_auth() { Ok(()) } else { Err(Fault::Purpose) }
+}
+
+/// `below` is the path that the issuer has signed, beginning with the client.
+fn check_issuer(issuer: &Profile<'_>, below: &[Profile<'_>]) -> Result<(), Fault> {
+    check_authority(issuer)?;
+    // A CA's certificate for its own next key neither counts nor has to fit the constraints (RFC 5280 §6.1.3 b, §6.1.4 l).
+    let counted = below.iter().enumerate().filter(|(at, one)| *at == 0 || !one.is_self_issued());
+    if issuer.path_length.is_some_and(|most| counted.clone().skip(1).count() > most) {
+        return Err(Fault::PathLength);
+    }
+    let Some(constraints) = issuer.name_constraints else {
+        return Ok(());
+    };
+    for (at, certificate) in counted {
+        let names = name_constraints::names_of(certificate, at == 0);
+        match names.and_then(|names| name_constraints::allow(constraints, &names)) {
+            Some(true) => {}
+            Some(false) => return Err(Fault::NameOutside),
+            None => return Err(Fault::NameUnsupported),
+        }
+    }
+    Ok(())
+}
+
+/// The last second in which each certificate can vouch for a client, by its own expiry and that of its issuers.
+pub(super) fn ends(listed: &[ListedCertificate]) -> Vec<i64> {
+    let own = |one: &ListedCertificate| one.facts.validity.map_or(i64::MAX, |(_, end)| end);
+    let mut ends: Vec<_> = listed.iter().map(own).collect();
+    // Each round carries an expiry at least one level down.
+    for _ in 0..STEPS_MAX {
+        for (at, one) in listed.iter().enumerate() {
+            if let Some(above) = one.issuers.iter().map(|issuer| ends[*issuer]).max() {
+                ends[at] = ends[at].min(above);
+            }
+        }
+    }
+    ends
+}

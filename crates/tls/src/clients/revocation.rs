@@ -1,0 +1,177 @@
+//! The revoked clients of a listener, by all lists together.
+//!
+//! webpki's own check hashes a whole list in every handshake, and ignores a list whose distribution point is encoded differently than in
+//! the certificate. Here, a list applies to everything that its CA has signed, and all lists of a CA apply together.
+
+use super::crl;
+use super::crl::{Crl, CrlContext, Issuer};
+use crate::files::report::{FileReport, TlsReport};
+use crate::files::{TlsFiles, validity};
+use crate::settings::CrlExpired;
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::UnixTime;
+use std::path::Path;
+use std::sync::Arc;
+use webpki::{Cert, Error};
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Revocation(Vec<Arc<Crl>>);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RevocationRules {
+    pub(crate) crl_expired: CrlExpired,
+    pub(crate) algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Revocation {
+    /// Reads all files of `crl`. `None`: mistakes have been reported. A file that cannot be used keeps its lists of `last_good`.
+    pub(crate) fn read(
+        context: &CrlContext<'_>,
+        last_good: Option<&Self>,
+        files: &TlsFiles<'_>,
+        report: &mut TlsReport,
+    ) -> Option<Self> {
+        let paths = &context.settings.crl;
+        let mut all = Self::default();
+        let mut is_good = true;
+        for (index, path) in paths.iter().enumerate() {
+            let key = match paths.len() {
+                1 => "crl".to_owned(),
+                _ => format!("crl[{index}]"),
+            };
+            let mut file = FileReport { key, path, report };
+            if let Some(lists) = crl::read(context, files, &mut file) {
+                for (line, list) in lists {
+                    all.add(list.into(), Some(line), &mut file);
+                }
+                continue;
+            }
+            let former = last_good.map(|last_good| last_good.of_file(path)).unwrap_or_default();
+            is_good &= !former.is_empty();
+            for list in former {
+                all.add(list, None, &mut file);
+            }
+        }
+        // The later of two lists counts, even if only a handshake shows that both are by one CA.
+        all.0.sort_by_key(|list| list.issued_at);
+        is_good.then_some(all)
+    }
+
+    fn of_file(&self, path: &Path) -> Vec<Arc<Crl>> {
+        let lists = self.0.iter();
+        lists.filter(|list| list.path == path).cloned().collect()
+    }
+
+    /// The newest list of a CA, or of a part of its certificates, counts: a list that is appended to a file replaces the older one.
+    fn add(&mut self, list: Arc<Crl>, line: Option<usize>, file: &mut FileReport<'_>) {
+        let mut others = self.0.iter_mut();
+        let Some(other) = others.find(|other| other.has_same_scope(&list)) else {
+            self.0.push(list);
+            return;
+        };
+        let (date, other_date) = (validity::date(list.issued_at), validity::date(other.issued_at));
+        let is_newer = list.issued_at >= other.issued_at;
+        let consequence = if is_newer { "takes the place of" } else { "is left out for" };
+        let message = format_args!(
+            "this list of {date} {consequence} another one by the same CA, of {other_date}"
+        );
+        file.warning(line, message);
+        if is_newer {
+            *other = list;
+        }
+    }
+
+    /// Keeps the lists that this key has signed.
+    pub(crate) fn keep(&mut self, before: &Self, key: &[u8]) {
+        self.0.extend(before.signed_by(key).cloned());
+    }
+
+    /// Whether the CA with this key has revoked this serial number.
+    pub(crate) fn has(&self, key: &[u8], serial: &[u8]) -> bool {
+        self.signed_by(key).any(|list| list.has(serial))
+    }
+
+    pub(crate) fn signed_by(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Crl>> {
+        let is_by = move |list: &&Arc<Crl>| list.signer.get() == Some(key);
+        self.0.iter().filter(is_by)
+    }
+
+    pub(crate) fn check<'a>(
+        &self,
+        certificate: &Cert<'_>,
+        issuer: impl FnOnce() -> Issuer<'a>,
+        rules: &RevocationRules,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let (name, issuer) = (certificate.issuer(), issuer());
+        // A CA without a list has revoked nothing.
+        let mut lists = Vec::new();
+        for list in self.0.iter().rev() {
+            if list.applies_to(name, &issuer, &rules.algorithms)? {
+                lists.push(list);
+            }
+        }
+        // A CA with two names may issue a list under each, with separate serial numbers.
+        if lists.iter().any(|list| list.issuer.is(name)) {
+            lists.retain(|list| list.issuer.is(name));
+        }
+        let mut expired_at = None;
+        let mut parts = Vec::new();
+        for list in lists {
+            let part = (&list.issuer.canonical, &list.distribution_point);
+            if parts.contains(&part) {
+                continue;
+            }
+            parts.push(part);
+            if list.has(certificate.serial()) {
+                return Err(Error::CertRevoked);
+            }
+            expired_at =
+                expired_at.or_else(|| list.expires_at.filter(|until| *until < seconds(now)));
+        }
+        match expired_at.filter(|_| rules.crl_expired == CrlExpired::Refuse) {
+            None => Ok(()),
+            Some(until) => {
+                Err(Error::CrlExpired { time: now, next_update: validity::unix_time(until) })
+            }
+        }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.0.iter().map(|list| list.serials.len()).sum()
+    }
+
+    /// When the first list expires, in seconds since the epoch.
+    pub(crate) fn good_until(&self) -> Option<i64> {
+        let lists = self.0.iter().enumerate();
+        let current = lists.filter(|(at, list)| {
+            let mut later = self.0.iter().skip(at + 1);
+            !later.any(|later| later.has_same_scope(list))
+        });
+        current.filter_map(|(_, list)| list.expires_at).min()
+    }
+
+    /// The revoked certificates in a fixed order. A list that was issued again with the same content yields the same parts.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        let mut lists: Vec<_> = self.0.iter().collect();
+        lists.sort_by_key(|list| {
+            let issuer = &list.issuer.written;
+            (issuer, &list.key_id, &list.distribution_point, &list.serials)
+        });
+        lists.into_iter().flat_map(|list| {
+            let key_id = list.key_id.as_deref().unwrap_or_default();
+            let serials = list.serials.iter().map(|serial| &**serial);
+            let issuer = &*list.issuer.written;
+            // Earlier releases accept the clients that such a list revokes, so their tickets are not valid here.
+            let reencoded = list.is_reencoded.then_some(&b"respelt"[..]);
+            [issuer, key_id].into_iter().chain(reencoded).chain(serials)
+        })
+    }
+}
+
+pub(super) fn seconds(now: UnixTime) -> i64 {
+    i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
+}

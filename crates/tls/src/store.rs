@@ -1,0 +1,527 @@
+//! Holds the TLS identity of a listener, which can be replaced while connections run.
+
+use super::certificates::CertificateError;
+use super::clients::ClientVerification;
+use super::files::report::{TlsFinding, TlsReport};
+use super::files::{FileDigests, TlsFiles, validity};
+use super::identity::TlsIdentity;
+use super::settings::{ServerSettings, TicketKeys};
+use super::upstream::{OutboundSettings, OutboundTls};
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use rustls::{ServerConfig, SignatureAlgorithm};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::SystemTime;
+use tidegate_runtime::metrics::{self, DescriptorEncoder, Families};
+use tidegate_wire::client_hello::ClientHello;
+use tidegate_wire::tls::state::{TlsError, TlsState};
+
+/// The TLS identity of one listener. Handshakes use the current one; [`Store::commit`] replaces it.
+#[derive(Debug)]
+pub struct Store {
+    name: String,
+    current: ArcSwap<TlsIdentity>,
+    digests: Mutex<FileDigests>,
+    /// See [`Store::set_mistake_count`].
+    mistake_count: AtomicUsize,
+}
+
+/// A summary of a listener's files, for the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdentitySummary {
+    /// The listener.
+    pub listener: String,
+    /// Number of certificates that are sent to clients, including intermediates.
+    pub certificates: usize,
+    /// Number of private keys.
+    pub keys: usize,
+    /// Name of the first certificate.
+    pub name: String,
+    /// Date on which the first certificate expires, in UTC.
+    pub valid_until: String,
+    /// Number of CAs that clients are verified against.
+    pub client_cas: usize,
+    /// Number of revoked client certificates.
+    pub revoked: usize,
+}
+
+/// The content of valid files.
+#[derive(Debug)]
+pub struct PreparedIdentity {
+    identity: TlsIdentity,
+    digests: FileDigests,
+}
+
+/// The result of reading files that have changed.
+#[derive(Debug)]
+pub struct IdentityRenewal {
+    /// `None`: nothing can be used.
+    pub prepared: Option<PreparedIdentity>,
+    /// Why files cannot be used. Their former content stays in use.
+    pub mistakes: Vec<TlsFinding>,
+    /// What is used but probably not intended, such as an expired certificate.
+    pub warnings: Vec<TlsFinding>,
+}
+
+impl Store {
+    /// Reads the files for the listener `name`.
+    pub fn load(
+        name: &str,
+        settings: &ServerSettings,
+        files: &TlsFiles<'_>,
+    ) -> Result<Self, CertificateError> {
+        let PreparedIdentity { identity, digests } = read(name, settings, files, None)?;
+        Ok(Self {
+            name: name.to_owned(),
+            current: ArcSwap::from_pointee(identity),
+            digests: Mutex::new(digests),
+            mistake_count: AtomicUsize::new(0),
+        })
+    }
+
+    /// The listener's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Reads the files again, or other ones, for [`Store::commit`]. Tickets stay valid unless client verification has changed.
+    pub fn prepare(
+        &self,
+        settings: &ServerSettings,
+        files: &TlsFiles<'_>,
+    ) -> Result<PreparedIdentity, CertificateError> {
+        let before = self.current.load();
+        read(&self.name, settings, files, Some(&before))
+    }
+
+    /// Like [`Store::prepare`], for files that change without a reload. A certificate and its key are written one after the other, and a
+    /// broken one must not prevent the renewal of the others, so what cannot be used now stays as it was.
+    pub fn renew(
+        &self,
+        settings: &ServerSettings,
+        files: &TlsFiles<'_>,
+        now: SystemTime,
+    ) -> IdentityRenewal {
+        let before = self.current.load();
+        let mut report = TlsReport::at(now);
+        let identity =
+            TlsIdentity::read(&self.name, settings, files, Some(&before), true, &mut report);
+        let digests = files.take_digests();
+        if identity.is_none() {
+            // These files are watched from now on, because a change in any of them may fix the mistake.
+            let mut known = self.digests.lock();
+            for path in digests.keys() {
+                known.entry(path.clone()).or_insert(None);
+            }
+        }
+        IdentityRenewal {
+            prepared: identity.map(|identity| PreparedIdentity { identity, digests }),
+            mistakes: report.mistakes,
+            warnings: report.warnings,
+        }
+    }
+
+    /// Uses what was prepared from the next handshake on, and resets the count of [mistakes](Self::set_mistake_count).
+    pub fn commit(&self, prepared: PreparedIdentity) {
+        let PreparedIdentity { identity, digests } = prepared;
+        *self.digests.lock() = digests;
+        self.current.store(Arc::new(identity));
+        self.set_mistake_count(0);
+    }
+
+    /// The files and folders that it was read from, including missing ones.
+    pub fn files(&self) -> Vec<PathBuf> {
+        self.digests.lock().keys().cloned().collect()
+    }
+
+    /// Whether the files have changed.
+    pub fn differs(&self, prepared: &PreparedIdentity) -> bool {
+        *self.digests.lock() != prepared.digests
+    }
+
+    /// Sets the number of mistakes that keep changed files from being used, for the metric. Returns the former one.
+    pub fn set_mistake_count(&self, mistakes: usize) -> usize {
+        self.mistake_count.swap(mistakes, Relaxed)
+    }
+
+    /// A summary of the files in use.
+    pub fn contents(&self) -> IdentitySummary {
+        let identity = self.current.load();
+        let pairs = &identity.certificates.pairs;
+        let ends = pairs.iter().map(|pair| pair.leaf());
+        let first_end = ends.min_by_key(|leaf| leaf.validity.map(|(_, end)| end));
+        IdentitySummary {
+            listener: self.name.clone(),
+            certificates: pairs.iter().map(|pair| pair.chain.len()).sum(),
+            keys: pairs.len(),
+            name: identity.certificates.first().leaf().name.clone(),
+            valid_until: first_end.map(validity::end).unwrap_or_default(),
+            client_cas: identity.clients.authorities(),
+            revoked: identity.clients.revocation.count(),
+        }
+    }
+
+    /// Certificates, CAs and lists that are not valid at `now`, in seconds since the epoch, or expire soon: which one, whether it fails
+    /// already, and since or until when.
+    pub fn findings(&self, now: i64) -> Vec<(String, bool, String)> {
+        let identities = [(self.name.as_str(), self.current.load_full())];
+        let dates = first_to_expire(&identities).into_iter();
+        let of_certificates =
+            dates.map(|((_, name), (end, begin))| (format!("certificate {name}"), (begin, end)));
+        let clients = &identities[0].1.clients;
+        let of_cas =
+            clients.first_to_expire().map(|dates| ("a CA of the clients".to_owned(), dates));
+        // Lists are renewed shortly before they expire.
+        let of_lists = clients.revocation.good_until().filter(|end| *end < now);
+        let of_lists = of_lists.map(|end| ("a list of revoked clients".to_owned(), (0, end)));
+        let all = of_certificates.chain(of_cas).chain(of_lists);
+        let findings = all.filter_map(|(which, (begin, end))| {
+            Some((which, !(begin..=end).contains(&now), validity::finding((begin, end), now)?))
+        });
+        findings.collect()
+    }
+
+    /// Errors in changed files, which are not used.
+    pub fn mistake_count(&self) -> usize {
+        self.mistake_count.load(Relaxed)
+    }
+
+    /// Begins a handshake with the bytes in `wire`, which decode to `hello`. Also returns the server name of the client.
+    pub fn begin(
+        &self,
+        wire: Vec<u8>,
+        hello: Option<&ClientHello>,
+    ) -> Result<(TlsState, Option<Box<str>>), TlsError> {
+        self.current.load().configs(hello.and_then(ClientHello::name)).begin(wire, hello)
+    }
+
+    /// Whether the client offers a version and a cipher suite of this listener.
+    pub fn can_serve(&self, hello: &ClientHello) -> bool {
+        self.current.load().can_serve(hello)
+    }
+
+    /// Whether this error in answering `hello` follows from the listener's settings, and not from a limit of tidegate.
+    pub fn is_refusal_by_policy(&self, hello: &ClientHello, error: &TlsError) -> bool {
+        matches!(error, TlsError::Tls(rustls::Error::NoApplicationProtocol))
+            || self.current.load().forbids(hello)
+    }
+
+    /// The configuration for the next client that sends no server name.
+    pub fn server_config(&self) -> Arc<ServerConfig> {
+        Arc::clone(self.current.load().configs(None).general())
+    }
+}
+
+fn read(
+    name: &str,
+    settings: &ServerSettings,
+    files: &TlsFiles<'_>,
+    before: Option<&TlsIdentity>,
+) -> Result<PreparedIdentity, CertificateError> {
+    let mut report = TlsReport::default();
+    let identity = TlsIdentity::read(name, settings, files, before, false, &mut report);
+    let digests = files.take_digests();
+    identity
+        .map(|identity| PreparedIdentity { identity, digests })
+        .ok_or(CertificateError { mistakes: report.mistakes })
+}
+
+/// Checks the files of a listener and reports what is in them. Certificates have to be valid at `now`.
+pub fn check_listener(
+    settings: &ServerSettings,
+    files: &TlsFiles<'_>,
+    now: SystemTime,
+) -> TlsReport {
+    let mut report = TlsReport::at(now);
+    // No tickets are needed, and creating keys would fix the local secret, which this process may still inherit.
+    let settings = &ServerSettings { tickets: TicketKeys::Off, ..settings.clone() };
+    drop(TlsIdentity::read("", settings, files, None, false, &mut report));
+    report
+}
+
+/// Checks the files of a pool and reports what is in them. Also returns the configuration that they result in.
+pub fn check_outbound(
+    settings: &OutboundSettings,
+    files: &TlsFiles<'_>,
+    now: SystemTime,
+) -> (Option<OutboundTls>, TlsReport) {
+    let mut report = TlsReport::at(now);
+    (OutboundTls::load(settings, files, &mut report), report)
+}
+
+/// Metrics of all stores: the validity of certificates, CAs and lists, refused files, and tickets that no key opened.
+#[derive(Debug)]
+pub struct TlsCollector(pub Vec<Arc<Store>>);
+
+impl metrics::Collector for TlsCollector {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let mut families = Families::new(encoder);
+        let identities: Vec<_> =
+            self.0.iter().map(|store| (store.name.as_str(), store.current.load_full())).collect();
+        let first = first_to_expire(&identities);
+        let of_certificates = |date: fn((i64, i64)) -> i64| {
+            let dates = first.iter();
+            dates.map(move |((listener, certificate), dates)| {
+                let labels = [("listener", *listener), ("certificate", *certificate)];
+                (labels, date(*dates))
+            })
+        };
+        let of_clients = |date: fn(&ClientVerification) -> Option<i64>| {
+            let dates = identities.iter();
+            let dates = dates.filter_map(move |(listener, identity)| {
+                Some(([("listener", *listener)], date(&identity.clients)?))
+            });
+            dates.collect::<Vec<_>>()
+        };
+        families.gauge(
+            "tidegate_client_ca_expiry_timestamp_seconds",
+            "Expiry time of the client CA that expires first, in seconds since the epoch",
+            of_clients(|clients| Some(clients.first_to_expire()?.1)),
+        )?;
+        families.gauge(
+            "tidegate_client_ca_not_before_timestamp_seconds",
+            "Start of validity of the client CA that expires first, in seconds since the epoch",
+            of_clients(|clients| Some(clients.first_to_expire()?.0)),
+        )?;
+        families.gauge(
+            "tidegate_crl_expiry_timestamp_seconds",
+            "Expiry time of the CRL that expires first, in seconds since the epoch",
+            of_clients(|clients| clients.revocation.good_until()),
+        )?;
+        families.gauge(
+            "tidegate_certificate_expiry_timestamp_seconds",
+            "Expiry time of a certificate of the listener, in seconds since the epoch",
+            of_certificates(|(end, _)| end),
+        )?;
+        families.gauge(
+            "tidegate_certificate_not_before_timestamp_seconds",
+            "Start of validity of a certificate of the listener, in seconds since the epoch",
+            of_certificates(|(_, begin)| begin),
+        )?;
+        families.gauge(
+            "tidegate_certificate_files_refused",
+            "Errors in changed certificate files; the previous contents stay in use",
+            self.0.iter().map(|store| {
+                ([("listener", store.name.as_str())], store.mistake_count.load(Relaxed) as u64)
+            }),
+        )?;
+        families.counter(
+            "tidegate_tls_tickets_unknown",
+            "Session tickets that could not be used: expired, from another tier, or issued under other rules for client certificates",
+            identities
+                .iter()
+                .map(|(listener, identity)| ([("listener", *listener)], identity.unknown_tickets())),
+        )
+    }
+}
+
+/// When certificates expire and become valid, by listener and name. If several have one name, the first to expire counts.
+fn first_to_expire<'a>(
+    identities: &'a [(&'a str, Arc<TlsIdentity>)],
+) -> BTreeMap<(&'a str, &'a str), (i64, i64)> {
+    let mut latest = BTreeMap::new();
+    for (listener, identity) in identities {
+        for pair in &identity.certificates.pairs {
+            let leaf = pair.leaf();
+            // Without a readable date it counts as expired, so that it is noticed.
+            let (begin, end) = leaf.validity.unwrap_or_default();
+            let is_rsa = pair.certified.key.algorithm() == SignatureAlgorithm::RSA;
+            // A certificate that was renewed under another file name replaces the old one. One with another kind of key does not.
+            let alike = (*listener, leaf.name.as_str(), &leaf.names, is_rsa);
+            let latest = latest.entry(alike).or_insert((end, begin));
+            *latest = (end, begin).max(*latest);
+        }
+    }
+    let mut first = BTreeMap::new();
+    for ((listener, name, ..), dates) in latest {
+        let first = first.entry((listener, name)).or_insert(dates);
+        *first = dates.min(*first);
+    }
+    first
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClientAuth;
+    use crate::testing::{
+        Ca, CrlOptions, IN_2027, MemoryFolder, files_of, pair, settings, with_client_ca,
+    };
+    use std::time::Duration;
+
+    fn in_2027() -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(IN_2027)
+    }
+
+    fn with_folder() -> ServerSettings {
+        ServerSettings { pairs: Vec::new(), cert_dir: Some("certs".into()), ..settings() }
+    }
+
+    #[test]
+    fn a_good_pair_loads_and_knows_its_expiry() {
+        let folder = MemoryFolder::with(&pair());
+        let store = Store::load("mqtts", &settings(), &folder.files()).unwrap();
+        let validity = store.current.load().certificates.first().leaf().validity;
+        let validity = validity.unwrap();
+        assert!(validity.1 > 1_700_000_000);
+        assert_eq!(store.contents().certificates, 1);
+        store.commit(store.prepare(&settings(), &folder.files()).unwrap());
+    }
+
+    #[test]
+    fn a_failed_reload_keeps_the_identity() {
+        let mut folder = MemoryFolder::with(&pair());
+        let store = Store::load("mqtts", &settings(), &folder.files()).unwrap();
+        let before = store.server_config();
+        folder.write("server.crt", "no certificate");
+        let error = store.prepare(&settings(), &folder.files()).unwrap_err();
+        assert!(error.to_string().contains("no PEM section"), "{error}");
+        assert!(Arc::ptr_eq(&before, &store.server_config()));
+    }
+
+    #[test]
+    fn a_new_damaged_pair_does_not_block_the_renewal_of_others() {
+        let (settings, mut folder) = (with_folder(), MemoryFolder::default());
+        folder.write_pair("certs/a", &pair());
+        let store = Store::load("mqtts", &settings, &folder.files()).unwrap();
+        let renewed = pair();
+        folder.write_pair("certs/a", &renewed);
+        folder.write("certs/new.crt", "damaged");
+        folder.write("certs/new.key", "damaged");
+        let renewal = store.renew(&settings, &folder.files(), in_2027());
+        assert_ne!(renewal.mistakes, []);
+        let prepared = renewal.prepared.unwrap();
+        assert!(store.differs(&prepared));
+        store.commit(prepared);
+        let identity = store.current.load();
+        assert_eq!(identity.certificates.first().leaf().der, *renewed.cert.der());
+        let watched = store.files();
+        assert!(watched.contains(&"certs/new.key".into()), "it is mended in place");
+    }
+
+    #[test]
+    fn a_damaged_pair_in_a_formerly_ignored_layout_does_not_prevent_a_start() {
+        let (settings, mut folder) = (with_folder(), MemoryFolder::default());
+        folder.write_pair("certs/b", &pair());
+        folder.write_pair("certs/archive/b", &pair());
+        folder.write("certs/archive/b.key", "damaged");
+        assert!(Store::load("mqtts", &settings, &folder.files()).is_ok());
+        folder.write_pair("certs/a", &pair());
+        folder.write("certs/a.key", "damaged");
+        assert!(Store::load("mqtts", &settings, &folder.files()).is_err());
+    }
+
+    #[test]
+    fn a_new_pair_with_a_conflicting_client_ca_does_not_block_renewal() {
+        let mut folder = MemoryFolder::with(&pair());
+        let named = |name: &str| rcgen::generate_simple_self_signed(vec![name.into()]).unwrap();
+        folder.write_pair("other", &named("other.example"));
+        folder.write_pair("certs/a", &named("a.example"));
+        folder.write("ca.crt", &Ca::new("devices").pem());
+        folder.write("other-ca.crt", &Ca::new("others").pem());
+        let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
+        settings.pairs.push(files_of("certificates[0]", "other"));
+        settings.pairs[1].client_ca = Some("other-ca.crt".into());
+        settings.cert_dir = Some("certs".into());
+        let store = Store::load("mqtts", &settings, &folder.files()).unwrap();
+        let renewed = pair();
+        folder.write_pair("server", &renewed);
+        folder.write_pair("certs/new", &named("other.example"));
+        let renewal = store.renew(&settings, &folder.files(), in_2027());
+        let mistakes = &renewal.mistakes;
+        assert!(mistakes[0].to_string().contains("certs/new.crt"), "{mistakes:?}");
+        store.commit(renewal.prepared.unwrap());
+        let identity = store.current.load();
+        let pairs = &identity.certificates.pairs;
+        assert_eq!(pairs[0].leaf().der, *renewed.cert.der());
+        assert_eq!(pairs.len(), 3, "without the newcomer");
+        // A restart with these files would fail.
+        Store::load("mqtts", &settings, &folder.files()).unwrap_err();
+    }
+
+    /// A store that accepts the clients of this CA, with its list.
+    fn with_list(authority: &Ca) -> (MemoryFolder, ServerSettings, Store) {
+        let mut folder = MemoryFolder::with(&pair());
+        folder.write("ca.crt", &authority.pem());
+        folder.write("devices.crl", &authority.list(&[7]));
+        let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
+        settings.clients.crl = vec!["devices.crl".into()];
+        let store = Store::load("mqtts", &settings, &folder.files()).unwrap();
+        (folder, settings, store)
+    }
+
+    #[test]
+    fn a_list_overwritten_by_that_of_another_ca_stays_in_use() {
+        let [ours, others] = ["devices", "others"].map(Ca::new);
+        let (mut folder, settings, store) = with_list(&ours);
+        folder.write("devices.crl", &others.list(&[7]));
+        let renewal = store.renew(&settings, &folder.files(), in_2027());
+        let mistakes = &renewal.mistakes;
+        assert!(mistakes[0].to_string().contains("is missing in this file"), "{mistakes:?}");
+        store.commit(renewal.prepared.unwrap());
+        let revoked = store.contents().revoked;
+        assert_eq!(revoked, 2, "the former list stays beside the strangers'");
+        folder.write("devices.crl", &ours.list_with(2027, &[8], &CrlOptions::default()));
+        let renewal = store.renew(&settings, &folder.files(), in_2027());
+        assert_eq!(renewal.mistakes, []);
+    }
+
+    #[test]
+    fn a_reload_is_refused_when_the_list_of_a_ca_is_lost() {
+        let [ours, others] = ["devices", "others"].map(Ca::new);
+        let (mut folder, mut settings, store) = with_list(&ours);
+        folder.write("devices.crl", &others.list(&[7]));
+        folder.write("others.crl", &others.list(&[7]));
+        let refused = |settings: &ServerSettings| {
+            let error = store.prepare(settings, &folder.files()).unwrap_err();
+            let message = error.to_string();
+            assert!(message.contains("put it back"), "{message}");
+        };
+        refused(&settings);
+        // Also after the change was noticed, and with another file beside it.
+        let renewal = store.renew(&settings, &folder.files(), in_2027());
+        store.commit(renewal.prepared.unwrap());
+        refused(&settings);
+        settings.clients.crl.push("others.crl".into());
+        refused(&settings);
+        // Removing the file from the configuration shows intent.
+        settings.clients.crl.remove(0);
+        store.prepare(&settings, &folder.files()).unwrap();
+        // Files that cannot be read are still a mistake.
+        folder.write("ca.crt", "damaged");
+        store.prepare(&settings, &folder.files()).unwrap_err();
+    }
+
+    #[test]
+    fn certificates_for_one_name_need_the_same_client_ca() {
+        let mut folder = MemoryFolder::with(&pair());
+        folder.write_pair("other", &pair());
+        folder.write("ca.crt", &Ca::new("devices").pem());
+        let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
+        settings.pairs.push(files_of("certificates[0]", "other"));
+        Store::load("x", &settings, &folder.files()).unwrap();
+        settings.clients.ca = None;
+        settings.pairs[1].client_ca = Some("ca.crt".into());
+        let error = Store::load("x", &settings, &folder.files()).unwrap_err();
+        let message = error.to_string();
+        assert!(message.contains("for one name"), "{message}");
+    }
+
+    #[test]
+    fn a_foreign_key_and_a_missing_file_are_named() {
+        let mut folder = MemoryFolder::with(&pair());
+        folder.write("server.key", &pair().signing_key.serialize_pem());
+        let error = Store::load("x", &settings(), &folder.files()).unwrap_err();
+        assert!(error.to_string().contains("does not match the certificate"), "{error}");
+        let mut half = MemoryFolder::default();
+        half.write("server.crt", folder.text("server.crt"));
+        let error = Store::load("x", &settings(), &half.files()).unwrap_err().to_string();
+        assert!(error.starts_with("server.key: cannot read"), "{error}");
+    }
+}

@@ -1,0 +1,166 @@
+//! Verifies the certificates of brokers.
+
+use crate::anchors::{Anchors, PeerChain};
+use crate::files::facts::CertificateFacts;
+use crate::files::validity::unix_time;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme};
+use std::sync::Arc;
+use webpki::RawPublicKeyEntity;
+
+/// Accepts certificates that a CA has signed, and those in `ca` themselves. A certificate that was made in one step (`openssl req -x509`)
+/// claims to be a CA, and strictly speaking cannot identify a server.
+#[derive(Debug)]
+pub(crate) struct BrokerVerifier {
+    /// `false`: accepts any certificate. Signatures are not verified either, because an unverified key proves nothing.
+    pub(crate) verify: bool,
+    pub(crate) anchors: Anchors,
+    /// The certificates in `ca`.
+    pub(crate) known: Vec<CertificateFacts>,
+    pub(crate) algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// Replaces the names of variants in errors.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Unfit(&'static str);
+
+impl BrokerVerifier {
+    fn known(&self, certificate: &CertificateDer<'_>) -> Option<&CertificateFacts> {
+        self.known.iter().find(|facts| facts.der == *certificate)
+    }
+
+    /// A certificate that is in `ca` itself has to be valid now, and for the server name if it has any names.
+    fn verify_known(
+        certificate: &CertificateDer<'_>,
+        facts: &CertificateFacts,
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if !facts.is_before_v3 {
+            match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
+                Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+                    presented,
+                    ..
+                })) if presented.is_empty() => {}
+                result => result?,
+            }
+        }
+        let validity = facts.validity.ok_or(CertificateError::BadEncoding)?;
+        let (time, not_before, not_after) = (now, unix_time(validity.0), unix_time(validity.1));
+        if time < not_before {
+            return Err(CertificateError::NotValidYetContext { time, not_before }.into());
+        }
+        if time > not_after {
+            return Err(CertificateError::ExpiredContext { time, not_after }.into());
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    /// Verifies signatures where rustls' functions cannot: for X.509 v1 in `ca`, and where none counts. `None`: those have to do it.
+    fn verify_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Option<Result<HandshakeSignatureValid, Error>> {
+        if !self.verify {
+            return Some(Ok(HandshakeSignatureValid::assertion()));
+        }
+        let facts = self.known(certificate).filter(|facts| facts.is_before_v3)?;
+        let key = SubjectPublicKeyInfoDer::from(&*facts.public_key);
+        let mut schemes = self.algorithms.mapping.iter();
+        let scheme = schemes.find(|(scheme, _)| *scheme == signed.scheme);
+        let mut algorithms = scheme.into_iter().flat_map(|(_, algorithms)| *algorithms);
+        let is_good = RawPublicKeyEntity::try_from(&key).is_ok_and(|key| {
+            algorithms.any(|algorithm| {
+                let verified = key.verify_signature(*algorithm, message, signed.signature());
+                verified.is_ok()
+            })
+        });
+        Some(if is_good {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
+        })
+    }
+}
+
+fn describe(error: Error) -> Error {
+    let Error::InvalidCertificate(CertificateError::Other(other)) = &error else {
+        return error;
+    };
+    let variant = format!("{other:?}");
+    let explanation = if variant.contains("CaUsedAsEndEntity") {
+        "the broker's certificate is a CA's (basicConstraints CA:TRUE); put it into `ca` itself, or sign one without"
+    } else if variant.contains("UnsupportedCertVersion") {
+        "the broker's certificate is X.509 v1, which says no names of hosts; put it into `ca` itself, or sign one with a subjectAltName \
+         (openssl x509 -req -extfile)"
+    } else {
+        return error;
+    };
+    Error::Other(OtherError(Arc::new(Unfit(explanation))))
+}
+
+impl ServerCertVerifier for BrokerVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if !self.verify {
+            return Ok(ServerCertVerified::assertion());
+        }
+        if let Some(facts) = self.known(end_entity) {
+            return Self::verify_known(end_entity, facts, server_name, now);
+        }
+        let chain = PeerChain::new(end_entity, intermediates);
+        let signed = self.anchors.verify(chain, &self.algorithms, |chain, anchors, algorithms| {
+            verify_server_cert_signed_by_trust_anchor(
+                &ParsedCertificate::try_from(chain.end_entity)?,
+                anchors,
+                chain.intermediates,
+                now,
+                algorithms,
+            )
+        });
+        signed.map_err(describe)?;
+        verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.verify_signature(message, cert, dss)
+            .unwrap_or_else(|| verify_tls12_signature(message, cert, dss, &self.algorithms))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.verify_signature(message, cert, dss)
+            .unwrap_or_else(|| verify_tls13_signature(message, cert, dss, &self.algorithms))
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+#[path = "brokers_tests.rs"]
+mod tests;
