@@ -104,7 +104,7 @@ fn start_instances(folder: &Path, authority: &Authority) -> anyhow::Result<Vec<I
     std::fs::write(folder.join("server.crt"), identity.cert_pem)?;
     std::fs::write(folder.join("server.key"), identity.key_pem)?;
     std::fs::write(folder.join("ca.crt"), &authority.cert_pem)?;
-    let key = tidegate::cluster::generate_key()?;
+    let key = tidegate_gossip::generate_key()?;
     std::fs::write(folder.join("gossip.keys"), key.expose())?;
     INSTANCES
         .iter()

@@ -30,7 +30,6 @@ pub mod relay;
 // Broker connections that outlive their clients.
 pub mod wills;
 // Brokers, members and certificates. These modules do not import each other.
-pub mod cluster;
 pub mod discovery;
 pub mod health;
 pub mod pool;

@@ -5,13 +5,13 @@ use super::handlers::matching_events;
 use super::reconnects::level_here;
 use super::reloads::reload_for_member;
 use super::walker::AdminApi;
-use crate::cluster::{Cluster, Inquiry, QueryPurpose, REPLY_BYTES_MAX};
 use crate::running::member_queries;
 use serde_json::json;
 use std::sync::Arc;
 use tidegate_api::member_reply::{CountReply, StatusReply};
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::{clients, closing, events, history, problems};
+use tidegate_gossip::{Cluster, Inquiry, QueryPurpose, REPLY_BYTES_MAX};
 use tidegate_runtime::tasks::Tasks;
 use tokio::sync::{Semaphore, mpsc};
 

@@ -28,7 +28,7 @@ pub enum StartError {
     NameBind(#[from] NameBindError),
     /// The cluster's socket or keys cannot be used.
     #[error("cluster")]
-    Cluster(#[source] Box<crate::cluster::ClusterError>),
+    Cluster(#[source] Box<tidegate_gossip::ClusterError>),
     /// The admin API cannot start.
     #[error("admin")]
     Admin(#[source] admin::AdminStartError),

@@ -30,7 +30,6 @@ pub use api_client::{ApiResponse, Client, ClientError};
 pub use import::{Conversion, convert};
 
 use crate::app;
-use crate::cluster::generate_key;
 use crate::config::{self, LoadedConfig, System};
 use crate::process::{self, Host};
 use anyhow::Context as _;
@@ -41,6 +40,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use tidegate_gossip::generate_key;
 use tidegate_tier::orders::CONNECTIONS_MAX;
 
 const EXIT_USAGE: u8 = 64;

@@ -1,6 +1,5 @@
 //! The whole configuration after validation: the modules' own settings side by side.
 
-use crate::cluster;
 use crate::discovery;
 use crate::health;
 use crate::listener;
@@ -11,6 +10,7 @@ use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
+use tidegate_gossip as cluster;
 use tidegate_runtime::log::LogFormat;
 use tidegate_runtime::secret::Secret;
 use tidegate_tier::admission::violations::Settings as ViolationSettings;

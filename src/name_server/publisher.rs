@@ -2,7 +2,6 @@
 
 use super::server::{ServedZone, ZoneReceiver};
 use super::{reach, state_query};
-use crate::cluster::Seed;
 use crate::config::{Config, NameServerSettings};
 use crate::listener::ConnectionLimit;
 use crate::running::active_config::ConfigReceiver;
@@ -14,6 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_gossip::Seed;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::members::view::MemberState;
@@ -308,7 +308,7 @@ mod tests {
             ("0.0.0.0:7946", host("lb-1.example", 7946), true),
             ("0.0.0.0:7946", Seed::Srv("_gossip._udp.example".into()), true),
         ] {
-            config.cluster = Some(crate::cluster::Settings {
+            config.cluster = Some(tidegate_gossip::Settings {
                 id: String::new(),
                 bind: bind.parse().unwrap(),
                 advertise: Some(([192, 0, 2, 1], 7000).into()),

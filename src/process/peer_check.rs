@@ -1,7 +1,6 @@
 //! Checks whether the other members answer and whether their clocks agree, for `tidegate check --host`.
 
 use super::host::HostFinding;
-use crate::cluster::{self, Seed, SeedError};
 use crate::config::Config;
 use crate::discovery::Resolver;
 use crate::running::cluster_link::seed_resolver;
@@ -11,6 +10,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use tidegate_api::member_reply::StatusReply;
 use tidegate_api::member_request::MemberRequest;
+use tidegate_gossip::{self as cluster, Seed, SeedError};
 use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::error_chain::Chain;
 

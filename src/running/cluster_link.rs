@@ -6,10 +6,6 @@ use super::orders::cluster_updates;
 use super::pool_set::PoolSet;
 use super::pools::{RunningPool, SharedResolver};
 use super::tier::Tier;
-use crate::cluster::{
-    self, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide, PublishedAddresses,
-    RejectReason, Seed, SeedError, SeedResolver,
-};
 use crate::pool::Pool;
 use crate::relay::AbuseTracker;
 use crate::release::{COMMIT, VERSION};
@@ -18,6 +14,10 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
+use tidegate_gossip::{
+    self as cluster, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide,
+    PublishedAddresses, RejectReason, Seed, SeedError, SeedResolver,
+};
 use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::orders::Orders;
 use tidegate_runtime::tasks::Tasks;

@@ -1,8 +1,8 @@
 //! Connects the closer with the cluster. The closer outlives the cluster: after a takeover, the old process joins again under another name.
 
-use crate::cluster::Cluster;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use tidegate_gossip::Cluster;
 use tidegate_tier::closing::rate::JobReport;
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::{Notify, watch};

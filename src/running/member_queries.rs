@@ -1,12 +1,12 @@
 //! Sends a request to other members, and collects their responses.
 
-use crate::cluster::exchange::REPLY_TIMEOUT;
-use crate::cluster::{Cluster, InquiryReply, QueryPurpose};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::{MemberResponse, PendingResponses};
 use tidegate_api::orders::ReloadOrder;
+use tidegate_gossip::exchange::REPLY_TIMEOUT;
+use tidegate_gossip::{Cluster, InquiryReply, QueryPurpose};
 use tidegate_tier::members::view::MemberState;
 
 /// A member replies to a reload only when it has read its files.

@@ -1,10 +1,10 @@
 //! Connects the name server with the cluster, the closer, upgrades and the admin API, none of which knows it.
 
-use crate::cluster::Cluster;
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tidegate_gossip::Cluster;
 use tidegate_tier::name::answer::NameAnswer;
 use tidegate_tier::name::report::NameReport;
 use tidegate_tier::name::roster::Roster;

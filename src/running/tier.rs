@@ -1,7 +1,7 @@
 //! The tier as this instance sees it. `cluster_link` joins it, and connects the pools with it.
 
-use crate::cluster::Cluster;
 use std::sync::Arc;
+use tidegate_gossip::Cluster;
 use tidegate_runtime::orders::Orders;
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::watch;

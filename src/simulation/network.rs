@@ -1,7 +1,6 @@
 //! The datagrams between the instances: delay, loss, partitions, finite socket buffers, and the CPU time of sending and receiving.
 
 use super::threads::{Ms, charge, ms, now_ms, sleep_ms};
-use crate::cluster::{VirtualNetwork, VirtualSocket};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -10,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+use tidegate_gossip::{VirtualNetwork, VirtualSocket};
 
 /// With the polls around them, a datagram costs about the 100 µs that a busy virtual machine was measured to need.
 const SEND_COST: Duration = Duration::from_micros(25);

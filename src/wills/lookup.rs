@@ -2,11 +2,11 @@
 
 use super::Membership;
 use super::request::{FoundClient, WANTS_CONNECTIONS, WillRequest, age_ms};
-use crate::cluster::QueryPurpose;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_gossip::QueryPurpose;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::members::view::{ClusterView, Member, MemberState};

@@ -3,13 +3,13 @@
 use super::Wills;
 use super::handle::{ComebackRequest, ComebackSource, QUEUED_MAX, RELEASE_TIMEOUT};
 use super::request::{AgedComeback, WillRequest, json};
-use crate::cluster::{Cluster, Inquiry, QueryPurpose};
 use futures_util::future::Either;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_gossip::{Cluster, Inquiry, QueryPurpose};
 use tidegate_tier::wills::holders::{HolderFilter, WillHolder};
 use tidegate_tier::wills::table::Recognition;
 use tidegate_tier::wills::{ClientKeys, Comeback, ComebackStage};

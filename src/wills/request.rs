@@ -158,7 +158,7 @@ mod tests {
         for tenant in [tenant, anonymous] {
             let found = FoundClient::Connection(key(u64::MAX), Some(tenant), 1 << 39);
             let reply = vec![found; crate::wills::lookup::FOUND_MAX];
-            assert!(json(&reply).len() <= crate::cluster::REPLY_BYTES_MAX);
+            assert!(json(&reply).len() <= tidegate_gossip::REPLY_BYTES_MAX);
             assert_eq!(serde_json::from_str::<Vec<FoundClient>>(&json(&reply)).unwrap(), reply);
         }
     }

@@ -230,7 +230,7 @@ impl Drop for Tier {
 }
 
 pub(crate) fn new_key() -> String {
-    tidegate::cluster::generate_key().unwrap().expose().to_owned()
+    tidegate_gossip::generate_key().unwrap().expose().to_owned()
 }
 
 async fn get(addr: SocketAddr, path: &str) -> std::io::Result<String> {

@@ -320,7 +320,7 @@ fn every_configuration_in_the_manual_is_accepted() {
     folder.write("emqx.token", "key:secret");
     folder.write("allow.cidr", "203.0.113.0/24\n");
     folder.write("deny.cidr", "198.51.100.7\n");
-    folder.write("gossip.keys", tidegate::cluster::generate_key().unwrap().expose());
+    folder.write("gossip.keys", tidegate_gossip::generate_key().unwrap().expose());
     let mut seen = 0;
     for page in pages() {
         for example in blocks(&read(&page), "toml") {

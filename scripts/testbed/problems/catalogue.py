@@ -153,7 +153,7 @@ async def send_garbage(scene: Scene) -> None:
             await asyncio.sleep(0.5)
 
 
-# Magic, version, kind, part, parts, and the tag of the default cluster id: see src/cluster/datagram.rs.
+# Magic, version, kind, part, parts, and the tag of the default cluster id: see crates/gossip/src/datagram.rs.
 HEADER = bytes([0x7D, 1, 3, 0, 1, 0, 0, 0]) + bytes.fromhex("a652cafe")
 
 # The faults of each incident, the worst first.

@@ -9,7 +9,6 @@ pub(crate) mod views;
 use super::history::MetricHistory;
 use super::{AdminBackend, PendingSave, WalkingBackend};
 use crate::closing::Closer;
-use crate::cluster::Cluster;
 use crate::listener::ConnectionLimit;
 use crate::pool::EndpointReport;
 use crate::release::{COMMIT, VERSION};
@@ -39,6 +38,7 @@ use tidegate_api::orders::{OverrideError, ReloadOrder};
 use tidegate_api::views::{
     DrainView, MemberView, MembersView, OutageView, PoolView, ReadinessView, ReloadView, StatusView,
 };
+use tidegate_gossip::Cluster;
 use tidegate_runtime::log::journal::Event;
 use tidegate_runtime::log::{self, LogLevelError, recorder};
 use tidegate_runtime::metrics::Metrics;

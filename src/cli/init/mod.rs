@@ -11,7 +11,6 @@ mod plan;
 mod steps;
 
 use super::{CliError, print_line};
-use crate::cluster::generate_key;
 use crate::config::{Environment as _, System};
 use anyhow::Context as _;
 use certificate::TrialCertificate;
@@ -20,6 +19,7 @@ use folder::NewFile;
 use host::{BrokerAddress, HostAddress};
 use plan::TierPlan;
 use std::path::PathBuf;
+use tidegate_gossip::generate_key;
 use tidegate_runtime::clock;
 
 /// Where to write, for which brokers and hosts.

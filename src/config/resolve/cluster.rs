@@ -3,7 +3,6 @@
 use super::ConfigValue;
 use super::host::{HostError, is_host_name, split_host_port, srv_name};
 use super::parse::{self, ms, s};
-use crate::cluster::{Seed, Settings};
 use crate::config::key::{ADDRESS, NAME, TEXT, ValueType, duration, list};
 use crate::config::table::ConfigTable;
 use base64::Engine as _;
@@ -11,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
+use tidegate_gossip::{Seed, Settings};
 use tidegate_runtime::secret::Secret;
 
 /// Default of `id`.

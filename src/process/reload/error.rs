@@ -1,13 +1,13 @@
 //! Why a reload has changed nothing.
 
 use crate::admin::{AdminBindError, AdminStartError};
-use crate::cluster::ClusterError;
 use crate::config::ConfigErrors;
 use crate::name_server::NameBindError;
 use crate::process::listener_set::ListenerError;
 use std::io;
 use std::time::Duration;
 use tidegate_api::views::ChangeView;
+use tidegate_gossip::ClusterError;
 use tidegate_runtime::error_chain::Chain;
 
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "an arbitrary origin for virtual time")]
 
 use super::*;
-use crate::cluster::keyring::generate_key;
+use crate::keyring::generate_key;
 use proptest::prelude::*;
 
 const NOW_MS: u64 = 1_700_000_000_000;

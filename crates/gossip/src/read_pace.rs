@@ -85,7 +85,7 @@ impl ReadPace {
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "an arbitrary origin for virtual time")]
 mod tests {
-    use crate::cluster::read_pace::*;
+    use crate::read_pace::*;
     use std::time::Duration;
     use tidegate_tier::members::timing::pace;
 

@@ -8,6 +8,9 @@
 //! Invariant: no message is interpreted before it was opened with a key of the ring, and no connection depends on an answer. The
 //! cluster is advisory: a client of a burst waits 20 ms at most for its news, and an instance without members serves.
 
+// Exceptions use `expect`, which warns when they are no longer needed.
+#![warn(clippy::allow_attributes)]
+
 mod alarm;
 mod announcer;
 mod budget;

@@ -123,7 +123,7 @@ impl Core {
                 () = self.orders.written() => self.protocol.change(now()),
                 Ok(()) = self.channels.addr.changed() => {
                     let addr = *self.channels.addr.borrow_and_update();
-                    tracing::info!(advertise = %addr, "advertised address changed");
+                    tidegate_runtime::info!(advertise = %addr, "advertised address changed");
                     self.protocol.move_to(addr, now());
                 }
                 Some(addr) = self.channels.found.recv() => self.protocol.contact(addr, now()),
@@ -206,7 +206,7 @@ impl Core {
         self.push(Push::All);
         self.send_messages();
         if done.send(()).is_err() {
-            tracing::debug!("leaving the cluster took longer than the caller waited");
+            tidegate_runtime::debug!("leaving the cluster took longer than the caller waited");
         }
     }
 

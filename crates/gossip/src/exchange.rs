@@ -230,7 +230,7 @@ impl<R> SentQuery<R> {
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "an arbitrary origin for virtual time")]
 mod tests {
-    use crate::cluster::exchange::*;
+    use crate::exchange::*;
 
     fn member(last: u8) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, last], 7946))

@@ -50,7 +50,7 @@ impl DatagramReader {
             match watch(&self.transport, self.spare.take()) {
                 Ok(watch) => self.watch = Some(watch),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot watch the cluster's socket");
+                    tidegate_runtime::warn!(%error, "cannot watch the cluster's socket");
                     self.pace = ReadPace::polling(now + POLL_INTERVAL);
                 }
             }
@@ -72,7 +72,7 @@ impl DatagramReader {
             Ok(mut ready) => ready.clear_ready(),
             Err(error) => {
                 // The runtime is shutting down.
-                tracing::debug!(%error, "cannot wait for the cluster's socket");
+                tidegate_runtime::debug!(%error, "cannot wait for the cluster's socket");
                 std::future::pending::<()>().await;
             }
         }

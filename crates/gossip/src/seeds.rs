@@ -102,7 +102,7 @@ impl Seeds {
                         failed = true;
                         let error = error.to_string();
                         if errors[index] != error {
-                            tracing::warn!(
+                            tidegate_runtime::warn!(
                                 ?seed,
                                 error,
                                 "seed not resolved, keeping the last answer"
@@ -142,7 +142,7 @@ impl Seeds {
         self.addrs.send_if_modified(|held| {
             let changed = **held != addrs;
             if changed {
-                tracing::info!(seeds = ?addrs, "seeds resolved");
+                tidegate_runtime::info!(seeds = ?addrs, "seeds resolved");
                 *held = Arc::new(addrs);
             }
             changed
@@ -265,7 +265,7 @@ impl AdvertisedAddress {
                 SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
                 SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
             };
-            tracing::warn!(%loopback, "no route to the seeds yet: advertising loopback until there is one");
+            tidegate_runtime::warn!(%loopback, "no route to the seeds yet: advertising loopback until there is one");
             SocketAddr::new(loopback, self.bound.port())
         })
     }
@@ -280,7 +280,7 @@ fn local_ip_towards(bind: IpAddr, target: SocketAddr) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::keyring::generate_key;
+    use crate::keyring::generate_key;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     fn host(host: &str) -> Seed {

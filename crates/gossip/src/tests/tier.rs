@@ -1,8 +1,6 @@
 //! A tier of instances in this process.
 
-use crate::cluster::{
-    Cluster, OwnInfo, PoolSide, RejectReason, Seed, SeedResolver, Settings, generate_key,
-};
+use crate::{Cluster, OwnInfo, PoolSide, RejectReason, Seed, SeedResolver, Settings, generate_key};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};

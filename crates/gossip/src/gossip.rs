@@ -110,7 +110,7 @@ impl Gossip {
                 ExitReason::Cancelled => return,
                 ExitReason::Changed => continue,
                 ExitReason::Died(error) => {
-                    tracing::error!(error, "gossip task ended, restarting it");
+                    tidegate_runtime::error!(error, "gossip task ended, restarting it");
                 }
             }
             self.transport.stats.restarts.fetch_add(1, Relaxed);

@@ -40,8 +40,9 @@ impl ClusterStats {
         self.rejected[reason.index()].fetch_add(1, Relaxed);
     }
 
-    #[cfg(test)]
-    pub(crate) fn heartbeats_sent(&self) -> u64 {
+    /// How many heartbeats this member has sent.
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn heartbeats_sent(&self) -> u64 {
         self.sent[DatagramKind::Heartbeat.index()].datagrams.load(Relaxed)
     }
 

@@ -257,7 +257,7 @@ impl ReceiveState {
                 })
             }
             Err(reason) => {
-                tracing::trace!(%from, bytes, reason = reason.label(), "datagram dropped");
+                tidegate_runtime::trace!(%from, bytes, reason = reason.label(), "datagram dropped");
                 self.transport.stats.reject(reason);
                 if self.hints.len() < HINTS_MAX {
                     let mismatch = self.classify(reason, datagram, now);

@@ -32,14 +32,14 @@ impl ChangeLogger {
         }
         let found: BTreeSet<_> = view.differing.iter().cloned().collect();
         for (member, pool) in found.difference(&self.differing) {
-            tracing::warn!(
+            tidegate_runtime::warn!(
                 %member,
                 %pool,
                 "the pool is configured differently on that member; only endpoints that both have are counted together"
             );
         }
         for (member, pool) in self.differing.difference(&found) {
-            tracing::info!(%member, %pool, "the pool's configuration no longer differs on that member");
+            tidegate_runtime::info!(%member, %pool, "the pool's configuration no longer differs on that member");
         }
         self.differing = found;
     }
@@ -49,7 +49,7 @@ impl ChangeLogger {
         let ahead_s = view.clock_skew_ms / 1000;
         let is_wrong = view.clock_skew_ms.unsigned_abs() >= SKEW_MAX_MS;
         if is_wrong && !self.clock_is_wrong {
-            tracing::warn!(
+            tidegate_runtime::warn!(
                 tier_is_ahead_s = ahead_s,
                 "this instance's clock differs from the tier's: correct it (NTP); at 30 s the other members ignore an instance that starts"
             );
@@ -59,7 +59,7 @@ impl ChangeLogger {
 }
 
 pub(super) fn log_generation_raised(own: &OwnRecord) {
-    tracing::warn!(
+    tidegate_runtime::warn!(
         name = &**own.id(),
         "the tier knew a later start of this instance: the clock was set back, or a new process failed to take over"
     );
@@ -67,7 +67,7 @@ pub(super) fn log_generation_raised(own: &OwnRecord) {
 
 pub(super) fn log_duplicate_name(own: &OwnRecord, duplicate: OtherInstance) {
     let is_later = duplicate.generation > own.generation();
-    tracing::warn!(
+    tidegate_runtime::warn!(
         name = &**own.id(),
         own = %own.addr(),
         other = %duplicate.addr,
@@ -79,7 +79,7 @@ pub(super) fn log_duplicate_name(own: &OwnRecord, duplicate: OtherInstance) {
 fn log_incompatible(before: &ClusterView, view: &ClusterView) {
     let is_new = |found: &&(SocketAddr, Incompatibility)| !before.incompatible.contains(found);
     for (addr, obstacle) in view.incompatible.iter().filter(is_new) {
-        tracing::warn!(%addr, "an instance of this tier cannot be a member here: {obstacle}");
+        tidegate_runtime::warn!(%addr, "an instance of this tier cannot be a member here: {obstacle}");
     }
 }
 
@@ -91,29 +91,33 @@ fn log_members(before: &ClusterView, view: &ClusterView) {
         let same_start = old.is_some_and(|old| old.generation == member.generation);
         if same_start && old.is_some_and(|old| old.state == member.state) {
             if old.is_some_and(|old| member.has_recovered_since(old)) {
-                tracing::info!(member = &*member.id, addr = %member.addr, "member answers again after a short silence");
+                tidegate_runtime::info!(member = &*member.id, addr = %member.addr, "member answers again after a short silence");
             }
             continue;
         }
         let (id, addr, generation) = (&*member.id, member.addr, member.generation);
         match member.state {
-            MemberState::Lost => tracing::warn!(member = id, %addr, generation, "member lost"),
-            MemberState::Indirect => tracing::warn!(
+            MemberState::Lost => {
+                tidegate_runtime::warn!(member = id, %addr, generation, "member lost");
+            }
+            MemberState::Indirect => tidegate_runtime::warn!(
                 member = id,
                 %addr,
                 "datagrams between this member and this instance are lost in at least one direction, and other members receive both; check UDP between the two hosts, and cluster.advertise"
             ),
             state => {
-                tracing::info!(member = id, %addr, generation, state = state.label(), "member");
+                tidegate_runtime::info!(member = id, %addr, generation, state = state.label(), "member");
             }
         }
     }
     match (before.is_alone(), view.is_alone()) {
         (false, true) if view.all_left() => {
-            tracing::info!("all other members have left: serving alone");
+            tidegate_runtime::info!("all other members have left: serving alone");
         }
-        (false, true) => tracing::warn!("no other member answers: serving alone"),
-        (true, false) => tracing::info!(members = view.counting().count() + 1, "joined cluster"),
+        (false, true) => tidegate_runtime::warn!("no other member answers: serving alone"),
+        (true, false) => {
+            tidegate_runtime::info!(members = view.counting().count() + 1, "joined cluster");
+        }
         _ => {}
     }
 }

@@ -2,9 +2,9 @@
 
 use super::tier::{CLUSTER_ID, TestCluster, TestMember};
 use super::{peer_totals, wait_for_totals};
-use crate::cluster::datagram::{DatagramKind, OVERHEAD_BYTES};
-use crate::cluster::transport::ClusterTransport;
-use crate::cluster::{RejectReason, generate_key, gossip};
+use crate::datagram::{DatagramKind, OVERHEAD_BYTES};
+use crate::transport::ClusterTransport;
+use crate::{RejectReason, generate_key, gossip};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

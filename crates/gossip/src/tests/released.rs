@@ -1,10 +1,10 @@
 //! The first release's messages to other members are fixed here, byte for byte, because members of different releases must understand each
 //! other during an upgrade. That release wrote `tests/fixtures/released/datagrams.txt`, which never changes: see its README.
 
-use crate::cluster::datagram::{self, ClusterTag, DatagramHeader, DatagramKind};
-use crate::cluster::gossip;
-use crate::cluster::keyring::Keyring;
-use crate::cluster::parts::{Assembler, split};
+use crate::datagram::{self, ClusterTag, DatagramHeader, DatagramKind};
+use crate::gossip;
+use crate::keyring::Keyring;
+use crate::parts::{Assembler, split};
 use std::net::SocketAddr;
 use tidegate_runtime::secret::Secret;
 use tidegate_tier::admission::{DemandReport, TopSource};
@@ -19,7 +19,7 @@ use tidegate_tier::members::replay::ReplayWindow;
 use tidegate_tier::members::table::MemberQuery;
 use tidegate_tier::orders::{Order, OrderContent};
 
-const DATAGRAMS: &str = include_str!("../../../tests/fixtures/released/datagrams.txt");
+const DATAGRAMS: &str = include_str!("../../../../tests/fixtures/released/datagrams.txt");
 
 /// The message of every test that fails here.
 const RULE: &str = "RECORD FORMAT 1 IS RELEASED, and this change breaks it: while a tier is rolled over, members of both releases \
