@@ -20,7 +20,7 @@ use support::client::{Client, Dialer};
 use support::dns::DnsServer;
 use support::packet::{Connect, Version};
 use tidegate::app::{Instance, Signals};
-use tidegate::discovery::{DnsSettings, Resolver};
+use tidegate_brokers::discovery::{DnsSettings, Resolver};
 
 /// The demo uses the addresses 127.0.77.x, which need no setup on Linux.
 const fn address(last: u8) -> Ipv4Addr {

@@ -29,10 +29,6 @@ pub mod listener;
 pub mod relay;
 // Broker connections that outlive their clients.
 pub mod wills;
-// Brokers, members and certificates. These modules do not import each other.
-pub mod discovery;
-pub mod health;
-pub mod pool;
 // Small modules that several layers need.
 pub mod reactor;
 mod release;

@@ -6,9 +6,9 @@
 use super::closer::Closer;
 use super::overdue::OverdueRule;
 use super::selection::Selector;
-use crate::pool::{OnDown, Pool};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_brokers::pool::{OnDown, Pool};
 use tidegate_runtime::clock::now;
 use tidegate_tier::closing::down::{AskedHosts, overdue_endpoints};
 use tidegate_tier::closing::job::{JobCause, JobKey};

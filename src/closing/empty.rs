@@ -2,9 +2,9 @@
 
 use super::closer::{CloseJob, Closer};
 use super::selection::{Selection, Selector};
-use crate::pool::Pool;
 use crate::running::pool_set::Pools;
 use std::sync::Arc;
+use tidegate_brokers::pool::Pool;
 use tidegate_runtime::clock::now;
 use tidegate_tier::closing::empty::DrainGate;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};

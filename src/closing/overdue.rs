@@ -2,8 +2,8 @@
 
 use super::closer::{CloseJob, Closer, until_cancelled};
 use super::selection::{Selection, Selector};
-use crate::pool::Pool;
 use std::collections::BTreeMap;
+use tidegate_brokers::pool::Pool;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 use tidegate_tier::endpoint::EndpointId;
 

@@ -2,10 +2,10 @@
 
 use super::Closer;
 use crate::listener::WorkerSlot;
-use crate::pool::Pool;
 use crate::relay::{ChosenConnection, ConnectionView};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use tidegate_brokers::pool::Pool;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::job::JobCause;
 use tidegate_tier::endpoint::EndpointId;

@@ -4,7 +4,7 @@ use super::closer::Closer;
 use super::overdue::OverdueRule;
 use super::selection::Selector;
 use super::vanished::occupancies;
-use crate::pool::Pool;
+use tidegate_brokers::pool::Pool;
 use tidegate_runtime::clock::now;
 use tidegate_tier::closing::job::{JobCause, JobKey};
 use tidegate_tier::closing::unfit::{

@@ -3,8 +3,8 @@
 use super::closer::Closer;
 use super::overdue::OverdueRule;
 use super::selection::Selector;
-use crate::pool::{EndpointReport, Pool};
 use std::collections::BTreeMap;
+use tidegate_brokers::pool::{EndpointReport, Pool};
 use tidegate_runtime::clock::now;
 use tidegate_tier::closing::job::{JobCause, JobKey};
 use tidegate_tier::closing::vanished::{

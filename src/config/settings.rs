@@ -1,15 +1,15 @@
 //! The whole configuration after validation: the modules' own settings side by side.
 
-use crate::discovery;
-use crate::health;
 use crate::listener;
-use crate::pool;
 pub use crate::relay::AccessLog;
 use hickory_proto::rr::Name;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
+use tidegate_brokers::discovery;
+use tidegate_brokers::health;
+use tidegate_brokers::pool;
 use tidegate_gossip as cluster;
 use tidegate_runtime::log::LogFormat;
 use tidegate_runtime::secret::Secret;

@@ -4,7 +4,6 @@ use super::access::access_list::{AccessList, AddressAccess, AddressLists, Banned
 use super::connection_limit::{ConnectionLimit, ConnectionPermit};
 use super::settings::Settings;
 use super::source::{NameClaim, SourcePermit, SourcePolicy};
-use crate::pool::SourceLimiter;
 use crate::relay::{self, Admission, CountedSource, NameLimitExceeded};
 use crate::wills::BoxedPermit;
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -14,6 +13,7 @@ use std::collections::hash_map::Entry;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use tidegate_brokers::pool::SourceLimiter;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::network::Network;
 

@@ -4,11 +4,11 @@
 //! a client that can find a collision with another client's id could as well send that id.
 
 use super::settings::{Allowance, Settings, SourceLimits};
-use crate::pool::SourceLimiter;
 use crate::relay::{CountedSource, NameLimitExceeded};
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
+use tidegate_brokers::pool::SourceLimiter;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::log::limiter::LogLimiter;
 use tidegate_tier::admission::SourceKey;

@@ -2,7 +2,6 @@
 
 use super::host::HostFinding;
 use crate::config::Config;
-use crate::discovery::Resolver;
 use crate::running::cluster_link::seed_resolver;
 use arc_swap::ArcSwap;
 use std::collections::BTreeSet;
@@ -10,6 +9,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use tidegate_api::member_reply::StatusReply;
 use tidegate_api::member_request::MemberRequest;
+use tidegate_brokers::discovery::Resolver;
 use tidegate_gossip::{self as cluster, Seed, SeedError};
 use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::error_chain::Chain;

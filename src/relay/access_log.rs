@@ -3,9 +3,9 @@
 use super::connection::{Connection, Details, FailedAttempt, TlsVersion};
 use super::end::ConnectionEnd;
 use super::identity::NameField;
-use crate::pool::PickReason;
 use std::fmt;
 use std::time::Instant;
+use tidegate_brokers::pool::PickReason;
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::log::{self, AccessLine};
 use tidegate_wire::mqtt::code_description;

@@ -3,7 +3,6 @@
 use super::host_watch::HostWatch;
 use super::identity::{ClientNames, NameField};
 use super::worker_clock::WorkerClock;
-use crate::pool::{PickContext, PickReason};
 use crate::reactor::Side;
 use crate::reactor::readiness::SocketReadiness;
 use crate::reactor::waker::Waker;
@@ -19,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Wake;
 use std::time::{Duration, Instant};
 use tidegate_api::client_query::ID_BYTES;
+use tidegate_brokers::pool::{PickContext, PickReason};
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::metrics::Tally;

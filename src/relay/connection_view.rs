@@ -2,11 +2,11 @@
 
 use super::connection::{Connection, ConnectionOrigin, Details, FailedAttempt, TlsVersion};
 use super::worker_clock::WorkerClock;
-use crate::pool::{PickContext, PickReason};
 use crate::wills::Wills;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_brokers::pool::{PickContext, PickReason};
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::endpoint::EndpointId;

@@ -9,13 +9,13 @@ use super::connection::Details;
 use super::forward::direction::DisconnectHint;
 use super::forward::idle::IdleTimeouts;
 use super::forward::position::{FramingPosition, RelayPosition};
-use crate::pool::{PickContext, PickReason, Slot};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use tidegate_brokers::pool::{PickContext, PickReason, Slot};
 use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
 

@@ -3,8 +3,6 @@
 
 use super::member_queries;
 use super::tier::Tier;
-use crate::pool::Pool;
-use crate::pool::client_id_conflicts::{OtherClient, SuspectedConflict};
 use serde::Deserialize as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +10,8 @@ use tidegate_api::client_query::{ClientQuery, ClientSelector};
 use tidegate_api::clients::ClientView;
 use tidegate_api::member_reply::ClientsReply;
 use tidegate_api::member_request::MemberRequest;
+use tidegate_brokers::pool::Pool;
+use tidegate_brokers::pool::client_id_conflicts::{OtherClient, SuspectedConflict};
 use tokio::time::sleep;
 
 /// The pause between two suspects, because each query makes all members visit all their connections.

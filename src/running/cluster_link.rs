@@ -6,7 +6,6 @@ use super::orders::cluster_updates;
 use super::pool_set::PoolSet;
 use super::pools::{RunningPool, SharedResolver};
 use super::tier::Tier;
-use crate::pool::Pool;
 use crate::relay::AbuseTracker;
 use crate::release::{COMMIT, VERSION};
 use crate::wills::Wills;
@@ -14,6 +13,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
+use tidegate_brokers::pool::Pool;
 use tidegate_gossip::{
     self as cluster, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide,
     PublishedAddresses, RejectReason, Seed, SeedError, SeedResolver,

@@ -1,7 +1,7 @@
 //! Passes discovery's answers to a pool with one endpoint for each broker, by the rules of [`FamilySelection`].
 
-use crate::pool::Pool;
 use std::sync::Arc;
+use tidegate_brokers::pool::Pool;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::dual_stack::FamilySelection;
 use tidegate_tier::event::PoolEvent;

@@ -1,7 +1,7 @@
 //! Tracks since when a pool has had no endpoint that is up, for the status of the instance. The pool's actor logs outages.
 
-use crate::pool::Pool;
 use std::sync::Arc;
+use tidegate_brokers::pool::Pool;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, PoolSnapshot};
 use tokio::sync::watch;

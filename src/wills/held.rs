@@ -4,7 +4,6 @@
 
 use super::HoldTicket;
 use super::sealed;
-use crate::pool::Slot;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use std::fmt::Debug;
 use std::future::poll_fn;
@@ -15,6 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
+use tidegate_brokers::pool::Slot;
 use tidegate_runtime::clock::now;
 use tidegate_tier::wills::HoldEnding;
 use tidegate_tier::wills::table::HoldOutcome;

@@ -4,13 +4,13 @@
 //! broker sends cannot be decoded. Later releases leave the connection where it is: see [`super::link`].
 
 use super::{BrokerTransport, HeldConnection, HoldTicket, LostMessages, SocketReader, Wills};
-use crate::pool::{PickContext, PickReason, Pool};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_brokers::pool::{PickContext, PickReason, Pool};
 use tidegate_runtime::clock::now;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::wills::{ClientKeys, ClosedClient, HoldEnding, WillKey};

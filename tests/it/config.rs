@@ -422,8 +422,8 @@ fn the_contract_is_accepted_as_it_is_written() {
     let tls = config.listeners[1].tls.as_ref().unwrap();
     assert_eq!(tls.pairs[0].cert, Path::new("tests/fixtures/config/valid/server.crt"));
     assert_eq!(tls.alpn, ["mqtt"]);
-    assert_eq!(config.pools[0].pool, tidegate::pool::Settings::named("emqx"));
-    assert_eq!(config.pools[0].health, tidegate::health::Settings::default());
+    assert_eq!(config.pools[0].pool, tidegate_brokers::pool::Settings::named("emqx"));
+    assert_eq!(config.pools[0].health, tidegate_brokers::health::Settings::default());
 }
 
 #[test]
@@ -458,7 +458,7 @@ fn variables_reach_the_settings() {
     assert_eq!(shown["pools"]["services"]["discover"], "dns+srv://_mqtt._tcp.emqx.internal");
     assert_eq!(shown["pools"]["fixed"]["health"]["password"], "[redacted]");
     let pool = config.pools.iter().find(|pool| pool.pool.name == "fixed").unwrap();
-    let tidegate::health::Probe::Mqtt(login) = &pool.health.probe else {
+    let tidegate_brokers::health::Probe::Mqtt(login) = &pool.health.probe else {
         panic!("{:?}", pool.health.probe);
     };
     assert_eq!(login.password.as_ref().map(Secret::expose), Some("correct horse"));

@@ -5,8 +5,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The sources of the program and of the crates with I/O. Cargo holds the layers between them.
-const SOURCES: [&str; 5] =
-    ["src", "crates/api/src", "crates/gossip/src", "crates/runtime/src", "crates/tls/src"];
+const SOURCES: [&str; 6] = [
+    "src",
+    "crates/api/src",
+    "crates/brokers/src",
+    "crates/gossip/src",
+    "crates/runtime/src",
+    "crates/tls/src",
+];
 
 /// Parts of a folder that import each other, because together they implement one type or one parser. No other cycle is allowed, and these
 /// may only shrink.

@@ -8,7 +8,6 @@ mod points;
 mod recent;
 mod ring;
 
-use crate::pool::EndpointReport;
 use crate::running::pool_set::PoolSet;
 use parking_lot::Mutex;
 use points::{ConnackLatency, EndpointPoint, InstancePoint, per_second};
@@ -18,6 +17,7 @@ use ring::{COARSE, FINE, FINE_PER_COARSE, PointRing, STEP, Window};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_api::history::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
+use tidegate_brokers::pool::EndpointReport;
 use tidegate_runtime::clock::wall_ms;
 use tidegate_runtime::close_reason::{ByReason, CloseReason};
 use tidegate_runtime::metrics::{Metrics, ProcessUsage};

@@ -1,9 +1,9 @@
 //! The counters at the ends of the last two steps. What has been added since the older one is recent.
 
 use super::ring::STEP;
-use crate::pool::EndpointReport;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tidegate_brokers::pool::EndpointReport;
 use tidegate_runtime::close_reason::ByReason;
 use tidegate_tier::balance::AnswerTimes;
 use tidegate_tier::endpoint::EndpointId;

@@ -2,7 +2,6 @@
 
 use crate::closing::Closer;
 use crate::listener::WorkerSlot;
-use crate::pool::client_id_conflicts::OtherClient;
 use crate::relay::busiest::ConnectStats;
 use crate::relay::refusals::RefusalSummary;
 use crate::relay::{ConnectionView, FailedAttempt};
@@ -17,6 +16,7 @@ use tidegate_api::client_query::{ClientQuery, ClientSelector, ClientSort};
 use tidegate_api::clients::{
     CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, REFUSED_MAX, RefusalView,
 };
+use tidegate_brokers::pool::client_id_conflicts::OtherClient;
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;

@@ -10,7 +10,6 @@ use super::history::MetricHistory;
 use super::{AdminBackend, PendingSave, WalkingBackend};
 use crate::closing::Closer;
 use crate::listener::ConnectionLimit;
-use crate::pool::EndpointReport;
 use crate::release::{COMMIT, VERSION};
 use crate::running::active_config::{ConfigDrift, ConfigReceiver, ReloadRequest};
 use crate::running::fingerprint::combine;
@@ -38,6 +37,7 @@ use tidegate_api::orders::{OverrideError, ReloadOrder};
 use tidegate_api::views::{
     DrainView, MemberView, MembersView, OutageView, PoolView, ReadinessView, ReloadView, StatusView,
 };
+use tidegate_brokers::pool::EndpointReport;
 use tidegate_gossip::Cluster;
 use tidegate_runtime::log::journal::Event;
 use tidegate_runtime::log::{self, LogLevelError, recorder};

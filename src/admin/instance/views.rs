@@ -1,7 +1,6 @@
 //! Builds the admin API's views of pools and members.
 
 use crate::closing::{Closer, unfit_obstacle, vanished_obstacle};
-use crate::pool::{self, EndpointReport, comparable};
 use crate::running::fingerprint::combine;
 use crate::running::pools::RunningPool;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use tidegate_api::views::{
     DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, MissingView, PoolView,
     SeenByView, SpreadView,
 };
+use tidegate_brokers::pool::{self, EndpointReport, comparable};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::pool_state::takes_connections;
 use tidegate_tier::health::snapshot::EndpointState;

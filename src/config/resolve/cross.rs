@@ -7,9 +7,9 @@ use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
 use crate::config::settings::{Config, PoolConfig};
 use crate::listener::ListenerProtocol;
-use crate::pool::Affinity;
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
+use tidegate_brokers::pool::Affinity;
 
 pub(super) fn check(
     context: &ConfigContext<'_>,

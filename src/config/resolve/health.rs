@@ -7,12 +7,12 @@ use crate::config::key::{
 };
 use crate::config::table::ConfigTable;
 use crate::config::value::REDACTED;
-use crate::health::{MqttLogin, Probe, ProxyHeader, Settings};
-use crate::pool::ProxyProtocol;
 use hyper::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING};
 use serde::Serialize;
 use serde_json::Value as Json;
 use std::time::Duration;
+use tidegate_brokers::health::{MqttLogin, Probe, ProxyHeader, Settings};
+use tidegate_brokers::pool::ProxyProtocol;
 use tidegate_runtime::secret::Secret;
 use tidegate_runtime::units::format_duration;
 

@@ -8,7 +8,7 @@ use crate::config::key::{NAME, ValueType, boolean};
 use crate::config::settings::PoolConfig;
 use crate::config::table::ConfigTable;
 use crate::listener::Settings;
-use crate::pool::{Affinity, Transport};
+use tidegate_brokers::pool::{Affinity, Transport};
 use tidegate_tls::MinVersion;
 
 /// The two keys in `listeners.tls`.

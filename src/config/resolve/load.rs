@@ -4,9 +4,9 @@ use super::parse::{self, HOUR, s};
 use super::{ConfigValue, health, outbound};
 use crate::config::key::{ValueForm, ValueType, duration, secret, text};
 use crate::config::table::ConfigTable;
-use crate::discovery::Source;
-use crate::health::{LoadSettings, Login, Measure};
-use crate::pool::OutlierSettings;
+use tidegate_brokers::discovery::Source;
+use tidegate_brokers::health::{LoadSettings, Login, Measure};
+use tidegate_brokers::pool::OutlierSettings;
 use tidegate_tls::OutboundTls;
 
 /// The placeholder for an endpoint's address in `load.url`.

@@ -6,8 +6,8 @@ use super::tls::{pair, record_findings};
 use crate::config::environment::files;
 use crate::config::key::{KeyDefault, TEXT, ValueType, boolean, file};
 use crate::config::table::ConfigTable;
-use crate::discovery::Source;
 use rustls::pki_types::ServerName;
+use tidegate_brokers::discovery::Source;
 use tidegate_tls::{OutboundSettings, OutboundTls, check_outbound};
 
 /// Reads the table and the files that it names. `None`: mistakes have been reported.

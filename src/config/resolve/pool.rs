@@ -6,11 +6,11 @@ use super::{ConfigValue, ConflictIndex, health, load, outbound, source, websocke
 use crate::config::key::{ValueForm, ValueType, boolean, duration, integer, number, text, word};
 use crate::config::settings::PoolConfig;
 use crate::config::table::ConfigTable;
-use crate::pool::{
+use std::net::IpAddr;
+use tidegate_brokers::pool::{
     AdmissionSettings, Affinity, FallbackSettings, LevelSettings, OnDown, OutlierSettings, Policy,
     ProxyProtocol, Settings,
 };
-use std::net::IpAddr;
 use tidegate_tier::health::fallback::FallbackTimes;
 
 const POLICIES: [(&str, Policy); 4] = [

@@ -4,7 +4,7 @@ use super::ConfigValue;
 use super::parse::{self, HOUR, MINUTE, ms, s};
 use crate::config::key::{ValueForm, ValueType, duration};
 use crate::config::table::ConfigTable;
-use crate::health::{MqttLogin, RoutingSettings};
+use tidegate_brokers::health::{MqttLogin, RoutingSettings};
 
 /// With the probe's suffix, a topic stays below the 255 bytes that some brokers allow.
 const TOPIC_BYTES_MAX: usize = 200;

@@ -5,11 +5,11 @@ use super::instance::CONNECTIONS_MAX;
 use super::{ConfigValue, ConflictIndex, parse};
 use crate::config::key::{ValueForm, ValueType, boolean, integer};
 use crate::config::table::ConfigTable;
-use crate::discovery::published::ENDPOINTS_MAX;
-use crate::discovery::{DnsSource, FixedEndpoint, NamedSource, Source};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use tidegate_brokers::discovery::published::ENDPOINTS_MAX;
+use tidegate_brokers::discovery::{DnsSource, FixedEndpoint, NamedSource, Source};
 
 /// The forms of `discover`, in messages.
 const FORMS: &str = "dns+a://NAME:PORT, dns+aaaa://NAME:PORT or dns+srv://_SERVICE._PROTOCOL.NAME";

@@ -8,10 +8,10 @@ use crate::config::key::{NETWORK, ValueForm, ValueType};
 use crate::config::parse;
 use crate::config::settings::Config;
 use crate::config::table::ConfigTable;
-use crate::pool::Zones;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use tidegate_brokers::pool::Zones;
 use tidegate_wire::network::{Network, NetworkBounds};
 
 /// Reads the key of a pool.

@@ -211,7 +211,7 @@ impl Reloader {
         }
         let dns_changed = old.dns != *dns;
         if dns_changed {
-            let resolver = crate::discovery::Resolver::new(dns);
+            let resolver = tidegate_brokers::discovery::Resolver::new(dns);
             self.pool_deps.resolver.store(Arc::new(resolver));
         }
         self.limits.change(new);

@@ -4,7 +4,6 @@
 use super::error::ReloadError;
 use crate::admin;
 use crate::config::{self, Config, ConfigError, LoadedConfig, PoolConfig, System};
-use crate::health::Probe;
 use crate::name_server::{self, NameSocket};
 use crate::process::handover::InheritedSockets;
 use crate::process::listener_set::{self, PreparedListeners};
@@ -15,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tidegate_api::views::ChangeView;
+use tidegate_brokers::health::Probe;
 use tidegate_runtime::clock::system_clock;
 
 /// If reading takes longer, the file system hangs.

@@ -5,7 +5,6 @@ use super::handshake::{self, HandshakeError};
 use super::pending_client::{ConnectInfo, Progress};
 use super::retries::Retries;
 use super::wait::{BrokerWait, OpenConnect, Request, Unanswered};
-use crate::pool::{Lease, ProxyProtocol, Settings as PoolSettings, Slot, Transport, WsUpstream};
 use crate::relay::connection::Connection;
 use crate::relay::context::ListenerContext;
 use crate::relay::forward::framing::Framing;
@@ -16,6 +15,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tidegate_brokers::pool::{
+    Lease, ProxyProtocol, Settings as PoolSettings, Slot, Transport, WsUpstream,
+};
 use tidegate_runtime::dual_stack::ATTEMPT_DELAY;
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::local_addresses;

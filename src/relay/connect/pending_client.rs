@@ -1,6 +1,5 @@
 //! A client that has no broker yet.
 
-use crate::pool::{Affinity, Pool, ProxyProtocol, Settings as PoolSettings};
 use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::stream::Stream;
 use crate::relay::guard::ConnectionGuard;
@@ -9,6 +8,7 @@ use parking_lot::Mutex;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use tidegate_brokers::pool::{Affinity, Pool, ProxyProtocol, Settings as PoolSettings};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::balance::SlotKey;
 use tidegate_tier::health::served::CredentialsKey;

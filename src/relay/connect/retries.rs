@@ -4,9 +4,9 @@
 //! it may read the second CONNECT before the DISCONNECT that follows the first. So where `connack_timeout` asks for retries, a client leaves
 //! an unanswered attempt only for another endpoint, and does not return until the broker has closed that connection.
 
-use crate::pool::{Lease, Suspicion};
 use crate::relay::forward::stream::Stream;
 use std::time::Duration;
+use tidegate_brokers::pool::{Lease, Suspicion};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tokio::time::Instant;

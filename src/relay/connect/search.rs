@@ -3,12 +3,12 @@
 use super::attempt::{Attempt, AttemptFailure, BrokerAnswer};
 use super::pending_client::JoinRefusal;
 use super::retries::{Retries, Suspect};
-use crate::pool::{PickError, PickRequest, Slot};
 use crate::relay::connection::FailedAttempt;
 use crate::relay::context::ListenerContext;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::stream::Stream;
 use std::time::Duration;
+use tidegate_brokers::pool::{PickError, PickRequest, Slot};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure};

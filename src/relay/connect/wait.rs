@@ -6,7 +6,6 @@
 
 use super::pending_client::{Progress, SentConnect};
 use super::retries::Retries;
-use crate::pool::{Settings as PoolSettings, Slot};
 use crate::relay::connection::{AwaitedBroker, Connection};
 use crate::relay::context::ListenerContext;
 use crate::relay::forward::stream::Stream;
@@ -14,6 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tidegate_brokers::pool::{Settings as PoolSettings, Slot};
 use tidegate_tier::balance::{SILENT_AFTER, WAIT_MAX};
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::DISCONNECT;

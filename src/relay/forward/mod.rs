@@ -25,7 +25,6 @@ use super::connection::Connection;
 use super::end::{ConnectionEnd, panicked};
 use super::guard::ConnectionGuard;
 use super::migration::{MigratedConnection, Sockets};
-use crate::pool::Slot;
 use buffered::BufferedBytes;
 use dead_peers::DeadPeerWatch;
 use direction::{
@@ -41,6 +40,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use stream::Stream;
+use tidegate_brokers::pool::Slot;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::guard::Breach;
 

@@ -1,8 +1,8 @@
 //! Applies the cluster's view and operators' orders to one pool. Sends events only for changes.
 
-use crate::pool::Pool;
 use crate::running::tier::Tier;
 use std::sync::Arc;
+use tidegate_brokers::pool::Pool;
 use tidegate_tier::health::peer_reports::PeerReports;
 use tidegate_tier::health::probe_sharing::ProberSet;
 use tokio::sync::watch;

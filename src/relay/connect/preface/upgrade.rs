@@ -1,6 +1,5 @@
 //! Reads, checks and answers the request for a WebSocket.
 
-use crate::pool::Transport;
 use crate::relay::admission::Admission;
 use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::end::ConnectionEnd;
@@ -10,6 +9,7 @@ use crate::relay::identity::NameField;
 use crate::relay::settings::{ForwardedSettings, WebSocketSettings};
 use std::io;
 use std::sync::Arc;
+use tidegate_brokers::pool::Transport;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::reject_other_protocols;
 use tidegate_wire::network::Network;

@@ -41,10 +41,10 @@ impl<P: Prober> Checker<P> {
                 self.stats.record_answer(started.into_std());
             }
             if let Some((message, reason)) = new_warning(&outcome, &mut logged) {
-                tracing::warn!(pool = self.pool, endpoint = %self.target.id, reason, "{message}");
+                tidegate_runtime::warn!(pool = self.pool, endpoint = %self.target.id, reason, "{message}");
             }
             if let ProbeOutcome::Verdict { result, .. } = outcome {
-                tracing::debug!(pool = self.pool, endpoint = %self.target.id, ?result, "probed");
+                tidegate_runtime::debug!(pool = self.pool, endpoint = %self.target.id, ?result, "probed");
                 // When the queue is full the checker waits, so that it probes no faster than the pool processes results.
                 if self.events.send(PoolEvent::Probed(self.target.id, result)).await.is_err() {
                     return;

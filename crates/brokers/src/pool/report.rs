@@ -29,7 +29,7 @@ pub struct EndpointReport {
 
 impl EndpointReport {
     /// Without any counts.
-    pub(crate) fn new(view: EndpointSnapshot) -> Self {
+    pub fn new(view: EndpointSnapshot) -> Self {
         let traffic = EndpointTraffic::zero(view.id());
         let weight = view.target.weight.max(1);
         Self { view, is_elsewhere: false, traffic, cluster: 0, weight, is_backup: false }

@@ -28,11 +28,11 @@ mod tcp;
 #[cfg(test)]
 mod testing;
 
-pub(crate) use evacuation::watch_evacuations;
+pub use evacuation::watch_evacuations;
 pub use load::{LoadSettings, Measure, watch_loads};
 pub use login::Login;
 pub use probe_manager::ProbeManager;
 pub use prober::VirtualProber;
-pub(crate) use routing::RoutingProbe;
+pub use routing::RoutingProbe;
 pub use settings::{MqttLogin, Probe, ProbeTls, ProxyHeader, RoutingSettings, Settings};
 pub use stats::{ProbeCollector, ProbeStats};

@@ -24,7 +24,7 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps `kinds` current for the brokers that are being evacuated, until the pool is gone. `is_wanted`: the pool has
 /// `empty_evacuating_after`.
-pub(crate) async fn watch_evacuations(
+pub async fn watch_evacuations(
     load: watch::Receiver<Option<LoadSettings>>,
     mut snapshot: watch::Receiver<Arc<PoolSnapshot>>,
     dual_stack: &DualStack,
@@ -92,7 +92,7 @@ fn update(
             if let Some(known) = before.get(&endpoint) {
                 kind.clone_from(known);
             } else {
-                tracing::warn!(pool, %endpoint, error, "an evacuating endpoint is not emptied: its API does not confirm the evacuation");
+                tidegate_runtime::warn!(pool, %endpoint, error, "an evacuating endpoint is not emptied: its API does not confirm the evacuation");
             }
         }
         kinds.insert(endpoint, kind);

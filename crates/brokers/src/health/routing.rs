@@ -31,20 +31,24 @@ const REPORTS_MAX: usize = 1024;
 const ORDERS_MAX: usize = 8;
 
 /// The inputs and outputs of one pool's routing probe.
-pub(crate) struct RoutingProbe {
+pub struct RoutingProbe {
     /// The probe runs while they have `routing`. A change renews its connections, and keeps what it has found.
-    pub(crate) settings: watch::Receiver<Settings>,
-    pub(crate) snapshot: watch::Receiver<Arc<PoolSnapshot>>,
-    pub(crate) events: mpsc::Sender<PoolEvent>,
-    pub(crate) dual_stack: DualStack,
+    pub settings: watch::Receiver<Settings>,
+    /// The brokers and their states.
+    pub snapshot: watch::Receiver<Arc<PoolSnapshot>>,
+    /// Receives what the probe finds.
+    pub events: mpsc::Sender<PoolEvent>,
+    /// The addresses at which each broker is reached.
+    pub dual_stack: DualStack,
     /// Returns the connections of each broker, over the tier.
-    pub(crate) connections: Box<dyn Fn() -> BTreeMap<EndpointId, u64> + Send + Sync>,
-    pub(crate) tasks: Tasks,
+    pub connections: Box<dyn Fn() -> BTreeMap<EndpointId, u64> + Send + Sync>,
+    /// The group of the probe's connections.
+    pub tasks: Tasks,
 }
 
 impl RoutingProbe {
     /// Runs until the pool is gone.
-    pub(crate) async fn run(self) {
+    pub async fn run(self) {
         let mut watched = self.settings.clone();
         let mut judge = RoutingJudge::default();
         loop {
@@ -291,12 +295,20 @@ fn log_changes(pool: &PoolSnapshot, before: Option<&RoutingVerdict>, verdict: &R
     let pool = pool.pool.as_str();
     match (&before.split, &verdict.split) {
         (None, Some(_)) => {
-            tracing::warn!(pool, "brokers do not exchange messages; `tidegate top` shows which");
+            tidegate_runtime::warn!(
+                pool,
+                "brokers do not exchange messages; `tidegate top` shows which"
+            );
         }
-        (Some(_), None) => tracing::info!(pool, "the routing probe no longer finds a split"),
+        (Some(_), None) => {
+            tidegate_runtime::info!(pool, "the routing probe no longer finds a split");
+        }
         _ => {}
     }
     if before.obstacles.is_empty() && !verdict.obstacles.is_empty() {
-        tracing::warn!(pool, "brokers do not allow the routing probe; `tidegate top` shows why");
+        tidegate_runtime::warn!(
+            pool,
+            "brokers do not allow the routing probe; `tidegate top` shows why"
+        );
     }
 }

@@ -108,7 +108,7 @@ impl Actor {
 
     fn apply_effects(&mut self, effects: Effects) {
         if let Some(endpoint) = effects.drain_refused {
-            tracing::warn!(pool = self.pool.name(), %endpoint, "drain not stored: too many drains");
+            tidegate_runtime::warn!(pool = self.pool.name(), %endpoint, "drain not stored: too many drains");
         }
         for endpoint in effects.ejected {
             self.pool.picker.lock().count_ejection(endpoint);
@@ -128,7 +128,7 @@ impl Actor {
         }
         for endpoint in effects.recheck {
             if self.recheck.try_send(endpoint).is_err() {
-                tracing::debug!(pool = self.pool.name(), %endpoint, "probe queue full: waiting for the regular probe");
+                tidegate_runtime::debug!(pool = self.pool.name(), %endpoint, "probe queue full: waiting for the regular probe");
             }
         }
     }
@@ -141,7 +141,7 @@ impl Actor {
 
     fn log_transition(&self, transition: &Transition) {
         let label = |state: Option<EndpointState>| state.map_or("none", EndpointState::label);
-        tracing::info!(
+        tidegate_runtime::info!(
             pool = self.pool.name(),
             endpoint = %transition.endpoint,
             from = label(transition.from),
@@ -161,22 +161,22 @@ impl Actor {
             Notice::ClientsConnectAgain { endpoint: None } => *self.pool.blocked.lock() = None,
             _ => {}
         }
-        let of = |endpoint: Option<EndpointId>| endpoint.map(tracing::field::display);
+        let of = |endpoint: Option<EndpointId>| endpoint.map(tidegate_runtime::log::display);
         match notice {
-            Notice::NothingEligible(endpoints) => tracing::warn!(
+            Notice::NothingEligible(endpoints) => tidegate_runtime::warn!(
                 pool,
                 endpoints,
                 "no endpoint takes new connections, clients are refused; `tidegate pools` shows why"
             ),
-            Notice::LastResort(endpoints) => tracing::warn!(
+            Notice::LastResort(endpoints) => tidegate_runtime::warn!(
                 pool,
                 endpoints,
                 "no healthy endpoint, clients are sent to endpoints of last resort; `tidegate pools` shows why"
             ),
             Notice::EligibleAgain => {
-                tracing::info!(pool, "an endpoint takes new connections again");
+                tidegate_runtime::info!(pool, "an endpoint takes new connections again");
             }
-            Notice::NoClientConnects { endpoint, attempts, last } => tracing::warn!(
+            Notice::NoClientConnects { endpoint, attempts, last } => tidegate_runtime::warn!(
                 pool,
                 endpoint = of(endpoint),
                 attempts,
@@ -185,7 +185,7 @@ impl Actor {
                 "no client gets through: all attempts since the last success failed"
             ),
             Notice::ClientsConnectAgain { endpoint } => {
-                tracing::info!(pool, endpoint = of(endpoint), "clients can connect again");
+                tidegate_runtime::info!(pool, endpoint = of(endpoint), "clients can connect again");
             }
         }
     }

@@ -29,6 +29,7 @@ mod zones;
 
 pub use client_id_conflicts::ClientIdConflicts;
 pub use collector::PoolCollector;
+pub use comparison::Comparison;
 pub use fallback::{Fallback, FallbackSettings};
 pub use handle::Pool;
 pub use intake::Overloaded;

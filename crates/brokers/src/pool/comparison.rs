@@ -13,8 +13,9 @@ use tokio::time::{Instant, timeout_at};
 /// Time between two evaluations, while there is data.
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The comparison of one pool's endpoints.
 #[derive(Debug, Default)]
-pub(crate) struct Comparison {
+pub struct Comparison {
     is_off: AtomicBool,
     slowness: Mutex<Slowness>,
     work: Notify,
@@ -46,7 +47,7 @@ impl Comparison {
     }
 
     /// Records the load that an endpoint reports. The next report is due after `every`.
-    pub(crate) fn record_load(&self, endpoint: EndpointId, load: BrokerLoad, every: Duration) {
+    pub fn record_load(&self, endpoint: EndpointId, load: BrokerLoad, every: Duration) {
         if self.is_off.load(Relaxed) {
             return;
         }
@@ -55,7 +56,7 @@ impl Comparison {
     }
 
     /// Discards the loads that endpoints have reported.
-    pub(crate) fn forget_loads(&self) {
+    pub fn forget_loads(&self) {
         self.slowness.lock().clear_loads();
     }
 

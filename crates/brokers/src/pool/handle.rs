@@ -67,10 +67,12 @@ pub struct Pool {
     intake: Intake,
     handshakes: Intake,
     source_limiter: Arc<SourceLimiter>,
-    pub(crate) comparison: Comparison,
-    pub(crate) dual_stack: DualStack,
+    /// Finds the endpoints that are slower than the others.
+    pub comparison: Comparison,
+    /// The addresses of endpoints that have IPv4 and IPv6.
+    pub dual_stack: DualStack,
     /// Why endpoints report an evacuation, if the pool has `empty_evacuating_after`.
-    pub(crate) evacuations: watch::Sender<BTreeMap<EndpointId, EvacuationKind>>,
+    pub evacuations: watch::Sender<BTreeMap<EndpointId, EvacuationKind>>,
 }
 
 impl Pool {

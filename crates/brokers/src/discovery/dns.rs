@@ -183,7 +183,7 @@ impl LookupTask {
         let error = error.unwrap_or_default();
         match (was_stale, miss) {
             (None, Some(miss)) => {
-                tracing::warn!(
+                tidegate_runtime::warn!(
                     pool,
                     name,
                     outcome = miss.label(),
@@ -193,7 +193,7 @@ impl LookupTask {
                 );
             }
             (Some(_), Some(miss)) => {
-                tracing::debug!(
+                tidegate_runtime::debug!(
                     pool,
                     name,
                     outcome = miss.label(),
@@ -204,19 +204,19 @@ impl LookupTask {
             }
             (Some(since), None) => {
                 let stale_s = (now - since).as_secs_f64();
-                tracing::info!(pool, name, stale_s, "look-ups work again");
+                tidegate_runtime::info!(pool, name, stale_s, "look-ups work again");
             }
-            (None, None) => tracing::trace!(pool, name, "looked up"),
+            (None, None) => tidegate_runtime::trace!(pool, name, "looked up"),
         }
     }
 
     fn log_change(&mut self, change: &EndpointsChange) {
         let (pool, name, count) = (&self.pool, self.name(), change.targets.len());
-        tracing::info!(pool, name, count, added = ?change.added, removed = ?change.removed,
+        tidegate_runtime::info!(pool, name, count, added = ?change.added, removed = ?change.removed,
             changed = ?change.describe_changed(), "endpoints changed");
         let over_limit = change.dropped > 0;
         if over_limit && !self.over_limit {
-            tracing::warn!(
+            tidegate_runtime::warn!(
                 pool,
                 name,
                 dropped = change.dropped,

@@ -181,14 +181,14 @@ impl Fallback {
         drop(state);
         let (pool, fallback) = (pool.name(), &settings.pool);
         if is_on && !was_on {
-            tracing::warn!(
+            tidegate_runtime::warn!(
                 pool,
                 fallback,
                 "no broker of the pool takes clients: they go to its fallback"
             );
             self.changed.notify_waiters();
         } else if was_on && !is_on {
-            tracing::info!(
+            tidegate_runtime::info!(
                 pool,
                 fallback,
                 lasted_ms,

@@ -127,7 +127,12 @@ impl Aggregator {
             if let Some(change) = change {
                 if change.dropped > 0 {
                     let (pool, dropped) = (&self.pool, change.dropped);
-                    tracing::warn!(pool, dropped, limit = ENDPOINTS_MAX, "too many endpoints");
+                    tidegate_runtime::warn!(
+                        pool,
+                        dropped,
+                        limit = ENDPOINTS_MAX,
+                        "too many endpoints"
+                    );
                 }
                 self.report();
                 // A closed queue means that the pool is gone.

@@ -89,12 +89,12 @@ impl NameServers {
             match self.build(&mut current) {
                 Ok(clients) => {
                     if current.stamps.is_some() {
-                        tracing::info!(origin = ?self.origin, "name servers reloaded");
+                        tidegate_runtime::info!(origin = ?self.origin, "name servers reloaded");
                     }
                     current.clients = Some(Arc::new(clients));
                 }
                 Err(problem) => {
-                    tracing::warn!(origin = ?self.origin, %problem, "name servers unusable");
+                    tidegate_runtime::warn!(origin = ?self.origin, %problem, "name servers unusable");
                     current.problem = problem.to_string();
                 }
             }
@@ -120,7 +120,7 @@ impl NameServers {
                 if !found.is_empty() {
                     current.named = Some((found, rules.clone()));
                 } else if current.named.is_some() {
-                    tracing::warn!(%path, "resolv.conf names no server any more: keeping the previous ones");
+                    tidegate_runtime::warn!(%path, "resolv.conf names no server any more: keeping the previous ones");
                 }
                 let (in_turn, rules) = if let Some((servers, rules)) = &current.named {
                     (in_turn(servers, &options)?, rules.clone())
@@ -155,7 +155,7 @@ fn read(path: &Path) -> ResolvConf {
     let host = rustix::system::uname();
     let conf = ResolvConf::parse(&content, &host.nodename().to_string_lossy());
     for warning in &conf.warnings {
-        tracing::warn!(path = %path.display(), "{warning}; ignored");
+        tidegate_runtime::warn!(path = %path.display(), "{warning}; ignored");
     }
     conf
 }
@@ -171,7 +171,7 @@ fn usable_servers(conf: &ResolvConf, port: u16, zones: &mut ZoneIndexes) -> Vec<
             zones.push((zone.clone(), index));
             let Some(index) = index else {
                 let server = format!("{address}%{zone}");
-                tracing::warn!(server, "name server not used: no interface {zone}");
+                tidegate_runtime::warn!(server, "name server not used: no interface {zone}");
                 continue;
             };
             v6.set_scope_id(index);
@@ -187,7 +187,7 @@ fn read_hosts(path: &Path) -> Hosts {
     let text = content(path);
     let text = String::from_utf8_lossy(&text);
     if let Err(error) = hosts.read_hosts_conf(text.as_bytes()) {
-        tracing::warn!(path = %path.display(), %error, "cannot parse the hosts file");
+        tidegate_runtime::warn!(path = %path.display(), %error, "cannot parse the hosts file");
     }
     hosts
 }
@@ -196,7 +196,7 @@ fn read_hosts(path: &Path) -> Hosts {
 fn content(path: &Path) -> Vec<u8> {
     std::fs::read(path).unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(path = %path.display(), %error, "cannot read the file: treated as empty");
+            tidegate_runtime::warn!(path = %path.display(), %error, "cannot read the file: treated as empty");
         }
         Vec::new()
     })

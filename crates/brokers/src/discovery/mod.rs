@@ -70,7 +70,11 @@ async fn send_fixed(
         return;
     };
     if change.dropped > 0 {
-        tracing::warn!(dropped = change.dropped, limit = ENDPOINTS_MAX, "too many fixed endpoints");
+        tidegate_runtime::warn!(
+            dropped = change.dropped,
+            limit = ENDPOINTS_MAX,
+            "too many fixed endpoints"
+        );
     }
     // No `last_success`: a fixed list has no age.
     status.send_modify(|status| status.endpoints = change.targets.len());

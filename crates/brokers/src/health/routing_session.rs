@@ -144,7 +144,7 @@ impl ProbeSession {
                 }
                 SessionEnd::Failed(ProbeError::Refused) => CLOSED_PORT_PAUSE.min(routing.interval),
                 SessionEnd::Failed(error) => {
-                    tracing::debug!(endpoint = %self.broker, %error, "routing probe failed");
+                    tidegate_runtime::debug!(endpoint = %self.broker, %error, "routing probe failed");
                     routing.interval
                 }
             };

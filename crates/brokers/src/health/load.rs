@@ -100,7 +100,7 @@ pub async fn watch_loads(
         let warning = query_all(endpoints, &current, &report).await;
         if let Some((message, endpoint, error)) = warning.filter(|_| !has_warned) {
             has_warned = true;
-            tracing::warn!(pool, %endpoint, %error, "{message}");
+            tidegate_runtime::warn!(pool, %endpoint, %error, "{message}");
         }
         tokio::select! {
             () = sleep_until(next) => {}
@@ -136,7 +136,7 @@ async fn query_all(
                 report(endpoint, settings.measure.load(load), settings.interval);
             }
             Ok((endpoint, Err(error))) => {
-                tracing::debug!(%endpoint, %error, "load query failed");
+                tidegate_runtime::debug!(%endpoint, %error, "load query failed");
                 let kind = match error {
                     ProbeError::Unauthorized(_) => &mut refused,
                     _ => &mut other_error,

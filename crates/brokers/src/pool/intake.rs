@@ -230,7 +230,7 @@ impl State {
 /// Logs when clients begin to wait for long, and when that is over.
 fn log_storm(pool: &str, of: &str, event: StormEvent) {
     match event {
-        StormEvent::Begins { waiting, per_second } => tracing::warn!(
+        StormEvent::Begins { waiting, per_second } => tidegate_runtime::warn!(
             pool,
             waiting,
             per_second,
@@ -239,7 +239,13 @@ fn log_storm(pool: &str, of: &str, event: StormEvent) {
         ),
         StormEvent::Ends { lasted, admitted: let_in } => {
             let lasted_ms = lasted.as_millis();
-            tracing::info!(pool, lasted_ms, let_in, of, "no more clients waiting for admission");
+            tidegate_runtime::info!(
+                pool,
+                lasted_ms,
+                let_in,
+                of,
+                "no more clients waiting for admission"
+            );
         }
     }
 }
