@@ -14,7 +14,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
-use tidegate::listener::AddressSet;
+use tidegate_relay::listener::AddressSet;
 use tidegate_tier::balance::{
     Affinity, Eligibility, Listing, PickRequest, Picker, PickerSettings, Policy, SlotKey,
 };

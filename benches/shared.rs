@@ -16,9 +16,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
-use tidegate::listener::{self, ConnectionLimit, ListenerLimits, ListenerProtocol, SourceLimits};
-use tidegate::relay;
 use tidegate_brokers::pool::{PickRequest, Pool, Settings};
+use tidegate_relay::listener::{
+    self, ConnectionLimit, ListenerLimits, ListenerProtocol, SourceLimits,
+};
+use tidegate_relay::relay;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::endpoint::{EndpointId, Target};

@@ -1,7 +1,8 @@
 //! tidegate: a clustered load balancer for MQTT.
 //!
 //! Several instances in front of one broker cluster act as one least-connections balancer, without a leader, a database or a control
-//! plane. Modules are listed by layer, from the top; `tests/it/structure.rs` fails if one imports a module of a higher layer.
+//! plane. This crate is the program: its configuration, the running instance and the commands. Begin at [`cli`] for a command, and at
+//! [`app`] for how an instance is built. Modules are listed from the top down; ARCHITECTURE.md has the crates below them.
 
 // Exceptions use `expect`, which warns when they are no longer needed.
 #![warn(clippy::allow_attributes)]
@@ -24,11 +25,5 @@ mod name_server;
 mod running;
 // The configuration.
 pub mod config;
-// Serving clients.
-pub mod listener;
-pub mod relay;
-// Broker connections that outlive their clients.
-pub mod wills;
-// Small modules that several layers need.
-pub mod reactor;
+// Version and commit.
 mod release;

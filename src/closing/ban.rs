@@ -3,10 +3,10 @@
 
 use super::closer::{CloseJob, Closer, until_finished};
 use super::selection::{Selection, Selector};
-use crate::listener::WorkerSlot;
-use crate::relay::ConnectionView;
 use crate::running::listeners::ActiveListener;
 use std::sync::Arc;
+use tidegate_relay::listener::WorkerSlot;
+use tidegate_relay::relay::ConnectionView;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 use tidegate_wire::network::Network;
 

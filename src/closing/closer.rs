@@ -3,15 +3,15 @@
 use super::level::LevelTimer;
 use super::removed_pool::RemovedPools;
 use super::selection::{NextBatch, SelectedConnection, Selection, Selector};
-use crate::listener::WorkerSlot;
 use crate::running::active_config::ConfigReceiver;
 use crate::running::listeners::ActiveListeners;
 use crate::running::pool_set::PoolSet;
-use crate::wills::Wills;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_relay::listener::WorkerSlot;
+use tidegate_relay::wills::Wills;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::closing::down::AskedHosts;

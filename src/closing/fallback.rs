@@ -2,10 +2,10 @@
 
 use super::closer::{CloseJob, Closer, until_finished};
 use super::selection::{SelectedConnection, Selection};
-use crate::relay::ConnectionView;
 use crate::running::pool_set::Pools;
 use std::sync::Arc;
 use tidegate_brokers::pool::{FallbackSettings, Pool};
+use tidegate_relay::relay::ConnectionView;
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::health::fallback::FallbackChain;

@@ -2,8 +2,8 @@
 
 use super::closer::{CloseJob, Closer, until_finished};
 use super::selection::Selection;
-use crate::relay::ConnectionView;
 use tidegate_api::client_query::ClientSelector;
+use tidegate_relay::relay::ConnectionView;
 use tidegate_runtime::clock::now;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 use tidegate_tier::closing::table::Job;

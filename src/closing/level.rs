@@ -3,11 +3,11 @@
 
 use super::closer::{CloseJob, Closer};
 use super::selection::{SelectedConnection, Selection};
-use crate::wills::Wills;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_brokers::pool::{EndpointReport, Policy, Pool, Zones};
+use tidegate_relay::wills::Wills;
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::clock::{now, wall_ms};
 use tidegate_tier::balance::level::{AffinityKey, EndpointLoad, preferred_endpoint};

@@ -2,10 +2,10 @@
 
 use super::closer::{CloseJob, Closer, until_cancelled};
 use super::selection::{Selection, Selector};
-use crate::listener::WorkerSlot;
 use crate::running::pools::RunningPool;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use tidegate_relay::listener::WorkerSlot;
 use tidegate_runtime::clock::now;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 

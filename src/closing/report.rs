@@ -2,11 +2,11 @@
 
 use super::Closer;
 use super::selection::close_reason;
-use crate::wills::SessionsAway;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use tidegate_api::closing::{ClosingMemberView, JobView, SessionsView};
+use tidegate_relay::wills::SessionsAway;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families, LiveCollector, Metrics};
 use tidegate_tier::closing::job::{JobCause, JobPhase};

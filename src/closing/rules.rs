@@ -2,11 +2,11 @@
 
 use super::closer::{CloseJob, Closer, until_finished};
 use super::selection::Selection;
-use crate::listener::Settings;
-use crate::relay::{ConnectionView, LEGACY_RULE};
 use crate::running::listeners::ActiveListener;
 use crate::running::pool_set::Pools;
 use std::collections::HashMap;
+use tidegate_relay::listener::Settings;
+use tidegate_relay::relay::{ConnectionView, LEGACY_RULE};
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 use tidegate_tier::rules::Rule;
 use tidegate_wire::server_names::ServerNames;

@@ -1,11 +1,11 @@
 //! Finds the connections of a job in the workers' registries, and orders them closed.
 
 use super::Closer;
-use crate::listener::WorkerSlot;
-use crate::relay::{ChosenConnection, ConnectionView};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tidegate_brokers::pool::Pool;
+use tidegate_relay::listener::WorkerSlot;
+use tidegate_relay::relay::{ChosenConnection, ConnectionView};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::job::JobCause;
 use tidegate_tier::endpoint::EndpointId;

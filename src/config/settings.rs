@@ -1,7 +1,5 @@
 //! The whole configuration after validation: the modules' own settings side by side.
 
-use crate::listener;
-pub use crate::relay::AccessLog;
 use hickory_proto::rr::Name;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
@@ -11,6 +9,8 @@ use tidegate_brokers::discovery;
 use tidegate_brokers::health;
 use tidegate_brokers::pool;
 use tidegate_gossip as cluster;
+use tidegate_relay::listener;
+pub use tidegate_relay::relay::AccessLog;
 use tidegate_runtime::log::LogFormat;
 use tidegate_runtime::secret::Secret;
 use tidegate_tier::admission::violations::Settings as ViolationSettings;
@@ -33,7 +33,7 @@ pub struct Config {
     /// `[drain]`
     pub drain: DrainSettings,
     /// `[goodbye]`
-    pub goodbye: crate::wills::Settings,
+    pub goodbye: tidegate_relay::wills::Settings,
     /// `[dns]`
     pub dns: discovery::DnsSettings,
     /// `[cluster]`; `None`: a standalone instance.

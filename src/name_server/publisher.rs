@@ -3,7 +3,6 @@
 use super::server::{ServedZone, ZoneReceiver};
 use super::{reach, state_query};
 use crate::config::{Config, NameServerSettings};
-use crate::listener::ConnectionLimit;
 use crate::running::active_config::ConfigReceiver;
 use crate::running::phase::PhaseReceiver;
 use crate::running::pool_set::PoolSet;
@@ -14,6 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_gossip::Seed;
+use tidegate_relay::listener::ConnectionLimit;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::members::view::MemberState;

@@ -2,13 +2,13 @@
 
 use crate::closing::Closer;
 use crate::config::DrainSettings;
-use crate::relay::ConnectionRegistry;
 use crate::running::active_config::ConfigReceiver;
 use crate::running::phase::InstancePhase;
 use crate::running::tier::Tier;
-use crate::wills::Wills;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_relay::relay::ConnectionRegistry;
+use tidegate_relay::wills::Wills;
 use tidegate_tier::closing::stop::Stop;
 use tidegate_tier::members::view::MemberState;
 use tokio::sync::watch;

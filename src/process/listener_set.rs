@@ -6,19 +6,19 @@
 use super::handover::{InheritedSockets, OutgoingSockets, SocketRole};
 use super::systemd::fd_store::FdStore;
 use crate::config::{Config, Environment as _, System, files};
-use crate::listener::{
-    self, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts, ListCollector,
-    ListError, ListenerLimits, Settings, WorkerSlot, Workers,
-};
-use crate::relay::{AbuseTracker, ListenerContext, MigratedConnection};
 use crate::running::contexts::ContextDependencies;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
 use crate::running::pool_set::PoolSet;
-use crate::wills::Wills;
 use arc_swap::ArcSwap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use tidegate_relay::listener::{
+    self, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts, ListCollector,
+    ListError, ListenerLimits, Settings, WorkerSlot, Workers,
+};
+use tidegate_relay::relay::{AbuseTracker, ListenerContext, MigratedConnection};
+use tidegate_relay::wills::Wills;
 use tidegate_runtime::metrics::{LiveCollector, Metrics};
 use tidegate_tls::{self as tls, CertificateError, Store};
 use tokio_util::sync::CancellationToken;

@@ -3,13 +3,13 @@
 use super::active_config::ConfigReceiver;
 use super::listeners::{ActiveListener, ActiveListeners};
 use super::tier::Tier;
-use crate::listener::{AddressSet, BannedAddresses, WorkerSlot};
-use crate::relay::AbuseTracker;
 use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_api::bans::{BanChange, BanError, BanOrder};
+use tidegate_relay::listener::{AddressSet, BannedAddresses, WorkerSlot};
+use tidegate_relay::relay::AbuseTracker;
 use tidegate_runtime::clock::wall_ms;
 use tidegate_runtime::log::limiter::{LimitedEvent, LogLimiter};
 use tidegate_runtime::orders::Orders;

@@ -6,9 +6,7 @@ use super::orders::cluster_updates;
 use super::pool_set::PoolSet;
 use super::pools::{RunningPool, SharedResolver};
 use super::tier::Tier;
-use crate::relay::AbuseTracker;
 use crate::release::{COMMIT, VERSION};
-use crate::wills::Wills;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -18,6 +16,8 @@ use tidegate_gossip::{
     self as cluster, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide,
     PublishedAddresses, RejectReason, Seed, SeedError, SeedResolver,
 };
+use tidegate_relay::relay::AbuseTracker;
+use tidegate_relay::wills::Wills;
 use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::orders::Orders;
 use tidegate_runtime::tasks::Tasks;

@@ -3,14 +3,14 @@
 
 use super::pool_set::Pools;
 use crate::config::Config;
-use crate::listener::{ListenerProtocol, Settings, WorkerSlot};
-use crate::relay::{
+use std::sync::Arc;
+use tidegate_brokers::pool::Pool;
+use tidegate_relay::listener::{ListenerProtocol, Settings, WorkerSlot};
+use tidegate_relay::relay::{
     AbuseTracker, ConnectionOrigin, LEGACY_RULE, ListenerContext, MqttRules, SniRoutes,
     ZoneContexts,
 };
-use crate::wills::Wills;
-use std::sync::Arc;
-use tidegate_brokers::pool::Pool;
+use tidegate_relay::wills::Wills;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::rules::Rule;
 use tidegate_tls::Store;

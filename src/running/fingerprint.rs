@@ -1,8 +1,8 @@
 //! Fingerprints of configurations, equal on all instances with the same configuration.
 
 use crate::config::{Config, PoolConfig};
-use crate::listener::Settings as ListenerSettings;
 use serde_json::Value;
+use tidegate_relay::listener::Settings as ListenerSettings;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The fingerprint of all pools, in any order.

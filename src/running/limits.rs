@@ -2,13 +2,13 @@
 
 use super::memory::Memory;
 use crate::config::{self, Config};
-use crate::listener::{ConnectionLimit, LimitSettings};
-use crate::relay::BufferBudget;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fmt;
 use std::sync::Arc;
+use tidegate_relay::listener::{ConnectionLimit, LimitSettings};
+use tidegate_relay::relay::BufferBudget;
 use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
 
 /// The limits and their current use. Clones share them.

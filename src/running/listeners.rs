@@ -1,9 +1,9 @@
 //! The listeners that accept clients now. Their sockets are in `process::listener_set`, because they pass from process to process.
 
-use crate::listener::{AccessList, Settings};
 use arc_swap::ArcSwap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tidegate_relay::listener::{AccessList, Settings};
 use tidegate_tls::Store;
 
 #[derive(Clone, Debug)]

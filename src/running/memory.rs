@@ -6,11 +6,11 @@
 //! programs that fill the memory are no reason to refuse clients.
 
 use super::active_config::ConfigReceiver;
-use crate::listener::{ConnectionLimit, MemoryMax};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tidegate_relay::listener::{ConnectionLimit, MemoryMax};
 
 /// The polling interval, and the one above half of the limit. A storm of handshakes takes some hundred megabytes per second.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

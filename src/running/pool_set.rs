@@ -3,13 +3,13 @@
 use super::job_exchange::JobExchange;
 use super::name_exchange::NameExchange;
 use super::pools::RunningPool;
-use crate::wills::{WillCollector, Wills};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tidegate_brokers::discovery::DiscoveryCollector;
 use tidegate_brokers::health::ProbeCollector;
 use tidegate_brokers::pool::{Pool, PoolCollector};
+use tidegate_relay::wills::{WillCollector, Wills};
 use tidegate_runtime::metrics::{LiveCollector, Metrics};
 
 /// Clones share the list.

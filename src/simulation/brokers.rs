@@ -2,7 +2,6 @@
 
 use super::devices::{Change, Device, Feed};
 use super::threads::{Ms, now_ms};
-use crate::wills::HeldSocket;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,6 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
+use tidegate_relay::wills::HeldSocket;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::down::{HostReading, Unacknowledged};
 use tidegate_tier::endpoint::EndpointId;

@@ -7,10 +7,10 @@ use super::devices::{Change, Device};
 use super::process::name;
 use super::threads::{Ms, ms};
 use super::world::{Fault, FaultKind, ProcessEntry, World};
-use crate::wills::RELEASE_TIMEOUT;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tidegate_relay::wills::RELEASE_TIMEOUT;
 use tidegate_runtime::close_reason::CloseReason;
 
 /// How long members need to recover from a fault: they find each other within two seconds.

@@ -10,11 +10,8 @@ use crate::admin::members::serve_members;
 use crate::admin::{self, AdminApi};
 use crate::closing::Closer;
 use crate::config::{self, Config, Environment};
-use crate::listener::{ConnectionLimit, WorkerSlot};
 use crate::process::lifecycle::Lifecycle;
 use crate::process::upgrade::upgrader::Upgrader;
-use crate::relay::socketless::SocketlessListener;
-use crate::relay::{BufferBudget, ConnectionOrigin, ConnectionRegistry, WorkerClock};
 use crate::running::active_config::{ActiveConfig, ConfigDrift};
 use crate::running::bans::Bans;
 use crate::running::cluster_link::{self, ClusterLink};
@@ -23,7 +20,6 @@ use crate::running::phase::InstancePhase;
 use crate::running::pool_set::{PoolSet, Pools};
 use crate::running::pools::PoolDependencies;
 use crate::running::tier::Tier;
-use crate::wills::{LinkSocket, WillHost, Wills};
 use arc_swap::ArcSwap;
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
@@ -37,13 +33,16 @@ use tidegate_brokers::discovery::Resolver;
 use tidegate_brokers::health::VirtualProber;
 use tidegate_brokers::pool::Pool;
 use tidegate_gossip::Cluster;
+use tidegate_relay::listener::{ConnectionLimit, WorkerSlot};
+use tidegate_relay::relay::socketless::SocketlessListener;
+use tidegate_relay::relay::{BufferBudget, ConnectionOrigin, ConnectionRegistry, WorkerClock};
+use tidegate_relay::wills::{WillHost, Wills};
 use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_runtime::orders::Orders;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::event::ProbeResult;
 use tidegate_tier::orders::lifted::LiftedOrders;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -124,12 +123,6 @@ fn configuration(setup: &Setup, instance: usize) -> Config {
     );
     let loaded = config::load_with(Path::new("/tidegate.toml"), &Host(text));
     loaded.unwrap_or_else(|errors| panic!("{errors}")).config
-}
-
-impl LinkSocket for DuplexStream {
-    fn open(self) -> io::Result<impl AsyncRead + AsyncWrite + Send> {
-        Ok(self)
-    }
 }
 
 struct ProcessThreads {

@@ -4,12 +4,14 @@ use super::brokers::{BrokerSide, Link, broker_at};
 use super::devices::Feed;
 use super::threads::{Ms, SimulatedThread, charge, ms, now_ms, sleep_ms};
 use super::world::{ClientSide, World};
-use crate::relay::socketless::{SocketlessConnection, SocketlessListener, WILL_PROPAGATION};
 use parking_lot::Mutex;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_brokers::pool::{PickRequest, Pool, Slot};
+use tidegate_relay::relay::socketless::{
+    SocketlessConnection, SocketlessListener, WILL_PROPAGATION,
+};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_wire::mqtt::{Decoded, decode_connect};

@@ -5,11 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The sources of the program and of the crates with I/O. Cargo holds the layers between them.
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 7] = [
     "src",
     "crates/api/src",
     "crates/brokers/src",
     "crates/gossip/src",
+    "crates/relay/src",
     "crates/runtime/src",
     "crates/tls/src",
 ];

@@ -1,10 +1,6 @@
 //! Queries and closes live connections for operators. Reads the workers' registries, so it costs nothing between queries.
 
 use crate::closing::Closer;
-use crate::listener::WorkerSlot;
-use crate::relay::busiest::ConnectStats;
-use crate::relay::refusals::RefusalSummary;
-use crate::relay::{ConnectionView, FailedAttempt};
 use crate::running::pool_set::PoolSet;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,6 +13,10 @@ use tidegate_api::clients::{
     CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, REFUSED_MAX, RefusalView,
 };
 use tidegate_brokers::pool::client_id_conflicts::OtherClient;
+use tidegate_relay::listener::WorkerSlot;
+use tidegate_relay::relay::busiest::ConnectStats;
+use tidegate_relay::relay::refusals::RefusalSummary;
+use tidegate_relay::relay::{ConnectionView, FailedAttempt};
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;

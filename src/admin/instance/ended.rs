@@ -2,12 +2,12 @@
 //!
 //! The workers remember a fixed number of those connections, and they are only read if the counters show such ends.
 
-use crate::listener::WorkerSlot;
-use crate::relay::ConnectionView;
 use crate::running::pool_set::Pools;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tidegate_relay::listener::WorkerSlot;
+use tidegate_relay::relay::ConnectionView;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::close_reason::{ByReason, CloseReason};
 use tidegate_tier::endpoint::EndpointId;

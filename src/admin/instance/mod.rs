@@ -9,7 +9,6 @@ pub(crate) mod views;
 use super::history::MetricHistory;
 use super::{AdminBackend, PendingSave, WalkingBackend};
 use crate::closing::Closer;
-use crate::listener::ConnectionLimit;
 use crate::release::{COMMIT, VERSION};
 use crate::running::active_config::{ConfigDrift, ConfigReceiver, ReloadRequest};
 use crate::running::fingerprint::combine;
@@ -39,6 +38,7 @@ use tidegate_api::views::{
 };
 use tidegate_brokers::pool::EndpointReport;
 use tidegate_gossip::Cluster;
+use tidegate_relay::listener::ConnectionLimit;
 use tidegate_runtime::log::journal::Event;
 use tidegate_runtime::log::{self, LogLevelError, recorder};
 use tidegate_runtime::metrics::Metrics;

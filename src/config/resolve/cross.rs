@@ -6,10 +6,10 @@ use super::{ConflictIndex, ListenerSettings, addresses, capacity, legacy, timeou
 use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
 use crate::config::settings::{Config, PoolConfig};
-use crate::listener::ListenerProtocol;
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use tidegate_brokers::pool::Affinity;
+use tidegate_relay::listener::ListenerProtocol;
 
 pub(super) fn check(
     context: &ConfigContext<'_>,

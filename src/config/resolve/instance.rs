@@ -11,10 +11,10 @@ use crate::config::settings::{
 };
 use crate::config::table::ConfigTable;
 use crate::config::value::{ConfigValue, unknown_word};
-use crate::listener::{LimitSettings, MemoryMax};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use tidegate_brokers::discovery::DnsSettings;
+use tidegate_relay::listener::{LimitSettings, MemoryMax};
 use tidegate_runtime::log::LogFormat;
 use tidegate_runtime::units::format_size;
 use tracing_subscriber::EnvFilter;

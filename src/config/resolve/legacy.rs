@@ -7,8 +7,8 @@ use crate::config::context::ConfigContext;
 use crate::config::key::{NAME, ValueType, boolean};
 use crate::config::settings::PoolConfig;
 use crate::config::table::ConfigTable;
-use crate::listener::Settings;
 use tidegate_brokers::pool::{Affinity, Transport};
+use tidegate_relay::listener::Settings;
 use tidegate_tls::MinVersion;
 
 /// The two keys in `listeners.tls`.

@@ -11,10 +11,12 @@ use crate::config::key::{
 };
 use crate::config::nearest::did_you_mean;
 use crate::config::table::ConfigTable;
-use crate::listener::{Allowance, ListFiles, ListenerProtocol, Settings, SourceLimits, read_list};
-use crate::relay::{self, IdleRule};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use tidegate_relay::listener::{
+    Allowance, ListFiles, ListenerProtocol, Settings, SourceLimits, read_list,
+};
+use tidegate_relay::relay::{self, IdleRule};
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::units::format_duration;
 use tidegate_tier::admission::Prefixes;

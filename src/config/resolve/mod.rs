@@ -33,11 +33,11 @@ use super::parse;
 use super::settings::{Config, PoolConfig};
 use super::table::ConfigTable;
 use super::value::ConfigValue;
-use crate::listener::Settings as ListenerSettings;
 use addresses::Binds;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use tidegate_relay::listener::Settings as ListenerSettings;
 use toml::de::DeTable;
 
 /// Text of `bans`.

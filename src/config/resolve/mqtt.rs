@@ -7,11 +7,11 @@ use crate::config::key::{
 };
 use crate::config::table::ConfigTable;
 use crate::config::value::REDACTED;
-use crate::relay::MqttRules;
 use serde_json::Value as Json;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_relay::relay::MqttRules;
 use tidegate_runtime::units::format_duration;
 use tidegate_wire::mqtt::guard::PacketLimits;
 use tidegate_wire::mqtt::rewrite::TemplateField;

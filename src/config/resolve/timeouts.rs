@@ -3,9 +3,9 @@
 use super::ListenerSettings;
 use crate::config::context::ConfigContext;
 use crate::config::settings::PoolConfig;
-use crate::listener::ListenerProtocol;
-use crate::relay::IdleRule;
 use std::time::Duration;
+use tidegate_relay::listener::ListenerProtocol;
+use tidegate_relay::relay::IdleRule;
 use tidegate_runtime::units::format_duration;
 
 /// How long a broker waits for a silent client, in keep-alives (MQTT 5.0 §3.1.2.10).

@@ -9,10 +9,10 @@ use crate::config::key::{
 };
 use crate::config::table::ConfigTable;
 use crate::config::value::unknown_word;
-use crate::listener::ListenerProtocol;
 use rustls::CipherSuite;
 use serde_json::Value as Json;
 use std::path::PathBuf;
+use tidegate_relay::listener::ListenerProtocol;
 use tidegate_tls::{
     self as tls, CipherOrder, ClientAuth, ClientSettings, CrlExpired, GROUPS, MinVersion,
     PairSettings, ServerSettings, TicketKeys, TlsFinding, TlsReport,

@@ -4,9 +4,9 @@ use super::ConfigValue;
 use super::parse::{HOUR, s};
 use crate::config::key::{TEXT, ValueType, duration, list, network, size, word};
 use crate::config::table::ConfigTable;
-use crate::listener::ListenerProtocol;
-use crate::relay::{ForwardedSettings, WebSocketSettings};
 use tidegate_brokers::pool::{Transport, WsUpstream};
+use tidegate_relay::listener::ListenerProtocol;
+use tidegate_relay::relay::{ForwardedSettings, WebSocketSettings};
 use tidegate_wire::websocket::{UpgradeRules, normal_origin};
 
 /// Keys of a listener that only apply to WebSocket.

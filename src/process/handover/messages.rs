@@ -1,7 +1,5 @@
 //! The messages between the old and the new process: lines of JSON on a Unix socket, with descriptors attached.
 
-use crate::relay::ConnectionState;
-use crate::wills::SealedWill;
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -15,6 +13,8 @@ use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
+use tidegate_relay::relay::ConnectionState;
+use tidegate_relay::wills::SealedWill;
 use tidegate_runtime::log::journal::Event;
 use tidegate_runtime::secret::Secret;
 use tidegate_tier::endpoint::EndpointId;

@@ -4,9 +4,6 @@ use super::messages::{
     HandoverChannel, HandoverMessage, InheritedState, PROTOCOL, SocketInfo, SocketRole,
 };
 use super::socket_path;
-use crate::listener;
-use crate::relay::{ConnectionState, POSITION_LAYOUT, Sockets};
-use crate::wills::SealedWill;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use rustix::process::geteuid;
@@ -18,6 +15,9 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_relay::listener;
+use tidegate_relay::relay::{ConnectionState, POSITION_LAYOUT, Sockets};
+use tidegate_relay::wills::SealedWill;
 use tidegate_tls as tls;
 
 /// The timeout for each message of the old process, which may be busy.

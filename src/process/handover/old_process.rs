@@ -5,8 +5,6 @@ use super::messages::{
     SocketRole,
 };
 use super::socket_path;
-use crate::relay::{MigratedConnection, POSITION_LAYOUT, Sockets};
-use crate::wills::{ExportedWill, SuccessorLink, Wills};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -15,6 +13,8 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_relay::relay::{MigratedConnection, POSITION_LAYOUT, Sockets};
+use tidegate_relay::wills::{ExportedWill, SuccessorLink, Wills};
 use tidegate_tls as tls;
 use tokio::net::UnixListener;
 

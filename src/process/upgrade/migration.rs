@@ -4,15 +4,15 @@
 use crate::process::handover::{NewProcess, OldProcess, OldProcessEvent};
 use crate::process::listener_set::Adopter;
 use crate::process::systemd::notify;
-use crate::relay::{
+use crate::running::phase::PhaseReceiver;
+use crate::running::pool_set::PoolSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tidegate_relay::relay::{
     ConnectionOrigin, ConnectionRegistry, ConnectionState, MigratedConnection, MigrationSink,
     Sockets,
 };
-use crate::running::phase::PhaseReceiver;
-use crate::running::pool_set::PoolSet;
-use crate::wills::{ExportedWill, Wills};
-use std::sync::Arc;
-use std::time::Duration;
+use tidegate_relay::wills::{ExportedWill, Wills};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;

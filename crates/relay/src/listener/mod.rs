@@ -26,6 +26,6 @@ pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 pub use dispatch::Contexts;
 pub use limits::{AdmittedConnection, ListenerLimits};
 pub use settings::{Allowance, LimitSettings, ListenerProtocol, MemoryMax, Settings, SourceLimits};
-pub(crate) use socket::share_port;
+pub use socket::share_port;
 pub use socket::{BindError, bind_all, listen};
 pub use worker::{WorkerSlot, Workers};

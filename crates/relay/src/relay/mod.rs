@@ -30,8 +30,8 @@ mod registry;
 mod session;
 mod settings;
 mod socket;
-#[cfg(test)]
-pub(crate) mod socketless;
+#[cfg(feature = "simulation")]
+pub mod socketless;
 mod worker_clock;
 
 pub use abuse_tracker::AbuseTracker;

@@ -291,7 +291,7 @@ impl Attempt<'_> {
                 _ => ConnectFailure::TlsFailed,
             };
             let error = Chain(&error);
-            tracing::debug!(%endpoint, %error, "TLS handshake with broker failed");
+            tidegate_runtime::debug!(%endpoint, %error, "TLS handshake with broker failed");
             kind.into()
         })
     }

@@ -84,7 +84,7 @@ impl SilentDrop {
         if let Some(line) = self.log_limiter.record(network, now.into_std()).filter(|_| is_attached)
         {
             let (network, more) = (line.event, (line.more > 0).then_some(line.more));
-            tracing::warn!(listener, %network, more, "network refused too often; the kernel now drops most of its connections");
+            tidegate_runtime::warn!(listener, %network, more, "network refused too often; the kernel now drops most of its connections");
         }
         is_attached
     }
@@ -103,7 +103,7 @@ impl SilentDrop {
         self.inherited_until = Some(Instant::now() + REVIEW_INTERVAL);
         let attached = filter(&self.socket, self.repeat_offenders.dropped());
         if let Err(error) = &attached {
-            tracing::debug!(%error, "cannot attach the socket filter");
+            tidegate_runtime::debug!(%error, "cannot attach the socket filter");
         }
         attached.is_ok()
     }
@@ -131,7 +131,7 @@ fn filter(
 }
 
 #[cfg(test)]
-#[path = "../../../tests/support/machine.rs"]
+#[path = "../../../../../tests/support/machine.rs"]
 #[expect(unreachable_pub, reason = "shared with the integration tests")]
 mod machine;
 

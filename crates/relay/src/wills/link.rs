@@ -47,6 +47,13 @@ impl LinkSocket for OwnedFd {
     }
 }
 
+#[cfg(feature = "simulation")]
+impl LinkSocket for tokio::io::DuplexStream {
+    fn open(self) -> io::Result<impl AsyncRead + AsyncWrite + Send> {
+        Ok(self)
+    }
+}
+
 /// The old process's end of the link. Dropping it ends the link.
 #[derive(Debug)]
 pub struct SuccessorLink {

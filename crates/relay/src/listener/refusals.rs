@@ -66,7 +66,7 @@ impl RefusalLog {
 
 fn log(line: &LimitedEvent<RefusedClient>) {
     let RefusedClient { origin, client, reason } = &line.event;
-    tracing::info!(
+    tidegate_runtime::info!(
         target: "tidegate::access",
         listener = %origin.listener,
         %client,

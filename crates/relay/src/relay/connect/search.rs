@@ -260,7 +260,7 @@ impl<'a> BrokerSearch<'a> {
             self.blame(Suspect { suspicion, is_silent, may_be_shared });
         }
         let attempt = self.attempts;
-        tracing::debug!(pool = pool.name(), %endpoint, failure = kind.label(), attempt, "attempt to join a client failed");
+        tidegate_runtime::debug!(pool = pool.name(), %endpoint, failure = kind.label(), attempt, "attempt to join a client failed");
         let round = &mut self.retries.round;
         round.excluded.push(endpoint);
         // One more broker shows whether the first was at fault. Each further one would only check the same password again.

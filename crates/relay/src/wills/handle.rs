@@ -183,7 +183,7 @@ impl Wills {
     }
 
     /// Starts the tasks on a thread that is there.
-    pub(crate) fn spawn(settings: Settings, host: WillHost, tasks: &Tasks) -> Arc<Self> {
+    pub fn spawn(settings: Settings, host: WillHost, tasks: &Tasks) -> Arc<Self> {
         let (to_members, requests) = mpsc::channel(QUEUED_MAX);
         let (lookups, waiting) = mpsc::channel(lookup::WAITING_MAX);
         let wills = Self::new(settings, host, tasks.clone(), to_members, lookups);

@@ -186,7 +186,7 @@ impl SourcePolicy {
         drop(shadow_log);
         if let Some(line) = line {
             let (source, reason) = line.event;
-            tracing::info!(
+            tidegate_runtime::info!(
                 target: "tidegate::access",
                 listener = self.listener,
                 source,

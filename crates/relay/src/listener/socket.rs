@@ -71,7 +71,7 @@ pub fn listen(socket: &TcpListener, settings: &Settings) -> io::Result<()> {
 }
 
 /// Whether two listeners share a port of the host: on the same address, or because one has all addresses.
-pub(crate) fn share_port(one: SocketAddr, other: SocketAddr) -> bool {
+pub fn share_port(one: SocketAddr, other: SocketAddr) -> bool {
     let has_all = one.ip().is_unspecified() || other.ip().is_unspecified();
     one.port() == other.port() && (has_all || one.ip() == other.ip())
 }

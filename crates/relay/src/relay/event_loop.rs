@@ -144,7 +144,7 @@ impl<P: Admission + 'static> EventLoop<P> {
                 Work::Adopt(adopted) => match Session::adopt(*adopted) {
                     Ok((key, session)) => self.begin(key, session),
                     Err(error) => {
-                        tracing::warn!(%error, "cannot take over a connection from another process");
+                        tidegate_runtime::warn!(%error, "cannot take over a connection from another process");
                     }
                 },
                 Work::Run(make) => self.spawn(make),

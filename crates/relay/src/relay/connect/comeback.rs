@@ -126,7 +126,7 @@ impl ComebackState {
             end.cause = Some(format!("{cause}{WILL_IS_GONE}").into());
             let client_id = guard.connection.details().client_id.clone();
             let (pool, reason) = (guard.context.pool.name(), end.reason.label());
-            tracing::warn!(
+            tidegate_runtime::warn!(
                 pool,
                 client_id = client_id.as_deref(),
                 reason,

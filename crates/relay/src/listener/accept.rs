@@ -277,7 +277,7 @@ impl ResourceShortage {
         if self.since.is_none() {
             self.since = Some(Instant::now());
             let listener = dispatcher.listener();
-            tracing::warn!(listener, %error, "cannot accept; clients wait in the kernel's queue");
+            tidegate_runtime::warn!(listener, %error, "cannot accept; clients wait in the kernel's queue");
         }
     }
 
@@ -286,7 +286,7 @@ impl ResourceShortage {
             let tries = std::mem::take(&mut self.tries);
             let lasted_ms = since.elapsed().as_millis();
             let listener = dispatcher.listener();
-            tracing::info!(listener, lasted_ms, tries, "accepting again");
+            tidegate_runtime::info!(listener, lasted_ms, tries, "accepting again");
         }
     }
 }

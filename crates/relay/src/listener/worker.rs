@@ -68,7 +68,7 @@ impl Workers {
                 match AcceptLoop::new(socket, limits, dispatcher, background) {
                     Ok(accepting) => Box::pin(accepting.run(stop)),
                     Err(error) => {
-                        tracing::error!(%error, worker, "cannot accept on a listener");
+                        tidegate_runtime::error!(%error, worker, "cannot accept on a listener");
                         Box::pin(std::future::ready(()))
                     }
                 }
@@ -98,7 +98,7 @@ fn run(index: usize, inboxes: &Inboxes, clock: WorkerClock, stop: &CancellationT
     let _stop_on_exit = stop.clone().drop_guard();
     let mut event_loop = EventLoop::new(Arc::clone(inboxes.of(index)), clock);
     if let Err(error) = event_loop.run(stop) {
-        tracing::error!(%error, worker = index, "event loop failed");
+        tidegate_runtime::error!(%error, worker = index, "event loop failed");
     }
     drop(event_loop);
     dispatch::refuse_waiting(inboxes, index);

@@ -203,7 +203,8 @@ impl AccessList {
         both.filter(|kind| self.refused[*kind as usize].load(Relaxed))
     }
 
-    pub(crate) fn is_banned_by_operators(&self, client: IpAddr) -> bool {
+    /// Whether an operator has banned this address. Automatic bans do not count.
+    pub fn is_banned_by_operators(&self, client: IpAddr) -> bool {
         self.banned.by_operators.load().contains(client)
     }
 

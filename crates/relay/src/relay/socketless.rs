@@ -3,7 +3,6 @@
 use super::connect::comeback::ComebackState;
 use super::connection::{Connection, ConnectionOrigin};
 use super::forward::buffered::BufferCharge;
-pub(crate) use super::forward::goodbye::WILL_PROPAGATION;
 use super::forward::layers::TransportLayers;
 use super::registry::ConnectionRegistry;
 use super::worker_clock::WorkerClock;
@@ -19,16 +18,23 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::wills::ComebackStage;
 use tidegate_wire::mqtt::{Connect, Framer};
 
+/// How long the relay waits before it tells a client to leave.
+pub const WILL_PROPAGATION: Duration = super::forward::goodbye::WILL_PROPAGATION;
+
 /// What the connections of a process share.
-pub(crate) struct SocketlessListener {
-    pub(crate) registry: Arc<ConnectionRegistry>,
-    pub(crate) clock: WorkerClock,
-    pub(crate) origin: Arc<ConnectionOrigin>,
-    pub(crate) wills: Arc<Wills>,
+pub struct SocketlessListener {
+    /// The connections of the process's worker.
+    pub registry: Arc<ConnectionRegistry>,
+    /// That worker's clock.
+    pub clock: WorkerClock,
+    /// The listener and the pool.
+    pub origin: Arc<ConnectionOrigin>,
+    /// The holds of the process.
+    pub wills: Arc<Wills>,
 }
 
 /// Leaves the registry when it is dropped.
-pub(crate) struct SocketlessConnection {
+pub struct SocketlessConnection {
     listener: Arc<SocketlessListener>,
     connection: Arc<Connection>,
     comeback: ComebackState,
@@ -46,7 +52,8 @@ impl SocketlessListener {
         }
     }
 
-    pub(crate) fn accept(
+    /// Registers a client whose CONNECT has been read.
+    pub fn accept(
         self: &Arc<Self>,
         peer: SocketAddr,
         connect: &Connect<'_>,
@@ -60,14 +67,14 @@ impl SocketlessListener {
     }
 
     /// Takes over a connection of another process.
-    pub(crate) fn adopt(self: &Arc<Self>, old: &SocketlessConnection) -> SocketlessConnection {
+    pub fn adopt(self: &Arc<Self>, old: &SocketlessConnection) -> SocketlessConnection {
         let adopted = self.enter(old.connection.peer, old.connection.accepted);
         adopted.connection.restore_details(&old.connection.details());
         adopted
     }
 
     /// The keys of the connections that have got an order since the last call.
-    pub(crate) fn take_woken(&self) -> Vec<u32> {
+    pub fn take_woken(&self) -> Vec<u32> {
         let mut keys = Vec::new();
         self.registry.reactor().unpark(&mut keys);
         keys
@@ -75,35 +82,37 @@ impl SocketlessListener {
 }
 
 impl SocketlessConnection {
-    pub(crate) fn key(&self) -> u32 {
+    /// Its index in the registry.
+    pub fn key(&self) -> u32 {
         self.connection.waker.key
     }
 
-    pub(crate) fn order(&self) -> Option<CloseReason> {
+    /// The reason for which it is to be closed, if that was ordered.
+    pub fn order(&self) -> Option<CloseReason> {
         self.connection.clear_scheduled();
         self.connection.order()
     }
 
     /// Answers the closer's question about the broker's host, if there is one.
-    pub(crate) fn watch_host(&self, reading: impl FnOnce() -> HostReading) {
+    pub fn watch_host(&self, reading: impl FnOnce() -> HostReading) {
         if self.connection.take_host_request() {
             self.connection.host.record(reading());
         }
     }
 
     /// Whether an upgrade may move it.
-    pub(crate) fn may_move(&self) -> bool {
+    pub fn may_move(&self) -> bool {
         self.connection.request_migration() && self.connection.should_migrate()
     }
 
     /// Ends the client's hold, and returns how long that took.
-    pub(crate) async fn release(&self) -> Duration {
+    pub async fn release(&self) -> Duration {
         let SocketlessListener { wills, origin, .. } = &*self.listener;
         self.comeback.release_with(wills, origin, &self.connection, tokio::time::sleep_until).await
     }
 
     /// `broker` has accepted the client, or none has.
-    pub(crate) fn conclude(&mut self, broker: Option<EndpointId>, has_subscribed: bool) {
+    pub fn conclude(&mut self, broker: Option<EndpointId>, has_subscribed: bool) {
         let mut details = self.connection.details();
         details.endpoint = broker;
         if has_subscribed {
@@ -115,12 +124,13 @@ impl SocketlessConnection {
         std::mem::take(&mut self.comeback).report(stage, wills, origin, &self.connection);
     }
 
-    pub(crate) fn expect_return(&self, reason: CloseReason) -> Option<HoldTicket> {
+    /// Begins a planned close. `None`: its will is not held.
+    pub fn expect_return(&self, reason: CloseReason) -> Option<HoldTicket> {
         self.connection.expect_return(&self.listener.wills, reason, true)
     }
 
     /// The client has gone.
-    pub(crate) fn hold(self, ticket: HoldTicket, socket: impl HeldSocket, slot: Slot) {
+    pub fn hold(self, ticket: HoldTicket, socket: impl HeldSocket, slot: Slot) {
         let details = self.connection.details();
         let held = HeldConnection {
             socket,

@@ -122,7 +122,7 @@ impl ConnectionLimit {
         }
         if !self.is_logged.swap(true, Relaxed) {
             let limit = self.max();
-            tracing::warn!(
+            tidegate_runtime::warn!(
                 limit,
                 "connection limit reached; new clients wait until a connection closes"
             );

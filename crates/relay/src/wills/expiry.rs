@@ -82,7 +82,7 @@ pub(super) async fn watch(wills: Arc<Wills>) {
     loop {
         let is_giving_way = wills.hold_share() < 1.0;
         if is_giving_way && !was_giving_way {
-            tracing::warn!(
+            tidegate_runtime::warn!(
                 "the instances report returning clients too late to cancel their wills: a stop holds fewer wills, and other planned closes slow down; check their CPU and the network between them"
             );
         }
@@ -183,7 +183,7 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
         }
     }
     for (pool, wills) in published {
-        tracing::info!(
+        tidegate_runtime::info!(
             pool = &*pool,
             wills,
             "clients did not come back, so the brokers publish their wills"

@@ -117,7 +117,7 @@ fn record_shadowed(action: GuardAction, guard: &ConnectionGuard) {
     };
     let connection = &guard.connection;
     let details = connection.details();
-    tracing::info!(
+    tidegate_runtime::info!(
         target: "tidegate::access",
         listener = %connection.origin().listener,
         client = %details.client(connection.peer),
