@@ -45,7 +45,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let once = match std::env::args_os().nth(1) {
         None => false,
         Some(argument) if argument == "--once" => true,
-        Some(_) => return Ok(tidegate::cli::main()),
+        Some(_) => return Ok(tidegate::cli::main(tidegate_stamp::commit!())),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(run(once)).map(|()| ExitCode::SUCCESS)

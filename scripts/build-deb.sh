@@ -22,7 +22,7 @@ done
 need dpkg-deb=dpkg objdump=binutils python3=python3
 choose_architecture
 if [ -z "$binary" ]; then
-    # Outside a git checkout, set TIDEGATE_COMMIT to the commit; build.rs reads it.
+    # Outside a git checkout, set TIDEGATE_COMMIT to the commit; the build reads it.
     cargo build --locked --profile dist --bin tidegate
     binary=${CARGO_TARGET_DIR:-target}/dist/tidegate
 fi

@@ -11,7 +11,7 @@ use crate::process::host;
 use crate::process::listener_set::{self, ListenerError, ListenerSet};
 use crate::process::systemd::fd_store::FdStore;
 use crate::process::systemd::service;
-use crate::release::{COMMIT, VERSION};
+use crate::release::{self, VERSION};
 use crate::running::limits::{ResourceLimits, worker_count};
 use crate::running::listeners::ActiveListener;
 use crate::running::phase::{InstancePhase, PhaseReceiver};
@@ -46,7 +46,7 @@ impl Instance {
     /// Starts everything in `config`. When this returns, connections are accepted.
     pub fn start(config: &Config, signals: Signals) -> Result<Self, StartError> {
         host::prepare(config);
-        let metrics = Metrics::new(VERSION, COMMIT, &config.instance.name);
+        let metrics = Metrics::new(VERSION, release::commit(), &config.instance.name);
         metrics.collector(Box::new(LiveCollector(|| {
             LostLogLines(tidegate_runtime::log::lost_lines())
         })));
@@ -102,7 +102,7 @@ impl Instance {
         };
         let (phase, active) = (control.phase.subscribe(), Arc::clone(&control.listeners.active));
         let (control, pools, tier) = control.start().inspect_err(|_error| stop.cancel())?;
-        tracing::info!(instance = %config.instance.name, version = VERSION, commit = COMMIT, %admin, page = %admin::page_url(admin), "started");
+        tracing::info!(instance = %config.instance.name, version = VERSION, commit = release::commit(), %admin, page = %admin::page_url(admin), "started");
         let named = |active: &ActiveListener| (active.settings.name.clone(), active.addr);
         Ok(Self {
             listeners: active.load().iter().map(named).collect(),

@@ -32,6 +32,7 @@ pub use import::{Conversion, convert};
 use crate::app;
 use crate::config::{self, LoadedConfig, System};
 use crate::process::{self, Host};
+use crate::release;
 use anyhow::Context as _;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -55,12 +56,9 @@ const CONFIG_VARIABLE: &str = "TIDEGATE_CONFIG";
 const CONFIG_HELP: &str =
     "Configuration file\n[default: $TIDEGATE_CONFIG or /etc/tidegate/tidegate.toml]";
 
-/// What `version` and `--version` print after the program's name. Scripts parse the first word.
-const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("TIDEGATE_COMMIT_WORDS"), ")");
-
 /// A clustered load balancer for MQTT.
 #[derive(Debug, Parser)]
-#[command(name = "tidegate", version = VERSION)]
+#[command(name = "tidegate", version = release::description())]
 struct Cli {
     #[command(flatten)]
     admin: remote::AdminArgs,
@@ -212,8 +210,9 @@ impl From<anyhow::Error> for CliError {
     }
 }
 
-/// Runs the command line.
-pub fn main() -> ExitCode {
+/// Runs the command line. `commit` is the one that the program was built from, or empty.
+pub fn main(commit: &'static str) -> ExitCode {
+    release::set_commit(commit);
     let matches = help::grouped(Cli::command()).try_get_matches();
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,

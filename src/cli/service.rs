@@ -133,7 +133,7 @@ fn start_new_process(pid: u32, running: Program, path: &Path) -> anyhow::Result<
             bail!("the new program did not take over ({status}); process {pid} keeps running");
         }
         if RunningProcess::find(path).is_ok_and(|running| running.pid == new_process.id()) {
-            let version = super::VERSION;
+            let version = crate::release::description();
             let now = new_process.id();
             return Ok(format!(
                 "process {now}, release {version}, has taken over from process {pid}"

@@ -6,7 +6,7 @@ use super::orders::cluster_updates;
 use super::pool_set::PoolSet;
 use super::pools::{RunningPool, SharedResolver};
 use super::tier::Tier;
-use crate::release::{COMMIT, VERSION};
+use crate::release::{self, VERSION};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -50,7 +50,7 @@ impl ClusterLink {
         let own = OwnInfo {
             name: name.to_owned(),
             release: VERSION.to_owned(),
-            commit: COMMIT.to_owned(),
+            commit: release::commit().to_owned(),
             clock: system_clock(),
             orders: orders.clone(),
             socket: socket.map(Arc::new),

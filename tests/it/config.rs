@@ -685,7 +685,7 @@ fn bad_usage_exits_64_and_help_and_version_are_good() {
         assert_eq!(output.status.code(), Some(0), "{arguments:?}");
         assert!(!output.stdout.is_empty(), "{arguments:?}");
     }
-    let commit = match env!("TIDEGATE_COMMIT") {
+    let commit = match tidegate_stamp::commit!() {
         "" => "unknown: built without git",
         commit => commit,
     };

@@ -9,7 +9,7 @@ pub(crate) mod views;
 use super::history::MetricHistory;
 use super::{AdminBackend, PendingSave, WalkingBackend};
 use crate::closing::Closer;
-use crate::release::{COMMIT, VERSION};
+use crate::release::{self, VERSION};
 use crate::running::active_config::{ConfigDrift, ConfigReceiver, ReloadRequest};
 use crate::running::fingerprint::combine;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
@@ -140,7 +140,7 @@ impl AdminBackend for InstanceBackend {
         StatusView {
             name: self.name.clone(),
             version: VERSION.to_owned(),
-            commit: COMMIT.to_owned(),
+            commit: release::commit().to_owned(),
             phase,
             ready,
             pools: self.pools.load().current.len(),
@@ -192,7 +192,7 @@ impl AdminBackend for InstanceBackend {
             state: MemberState::Alive.into(),
             record_age_ms: 0,
             version: VERSION.to_owned(),
-            commit: COMMIT.to_owned(),
+            commit: release::commit().to_owned(),
             config_fingerprint: self.active_config.borrow().fingerprint.clone(),
             listeners_fingerprint: combine(pools.counted().map(|running| running.listeners)),
             connections: reports.map(|report| u64::from(report.traffic.own)).sum(),

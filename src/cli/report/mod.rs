@@ -16,7 +16,7 @@ mod words;
 
 use super::output::{bytes, clock};
 use super::remote::AdminArgs;
-use super::{ConfigArgs, VERSION, eprint_line, print_line};
+use super::{ConfigArgs, eprint_line, print_line};
 use clap::Args;
 use names::Pseudonyms;
 use parts::{ReportPart, collect};
@@ -75,7 +75,7 @@ fn render(parts: &[ReportPart]) -> (String, String) {
         clean.iter().map(|(name, value)| ((*name).to_owned(), size(value))).collect();
     let about = json!({
         "what": "Report of tidegate for a bug report. Names, addresses, paths and texts of operators are replaced, each always by the same word.",
-        "made_by": format!("tidegate {VERSION}"),
+        "made_by": format!("tidegate {}", crate::release::description()),
         "made_at": format!("{} UTC", clock(wall_ms())),
         "replaced": replaced,
         "sizes": sizes,
