@@ -9,6 +9,8 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// A thread that runs tasks: that of a tokio runtime, or a simulated one.
 pub trait TaskRunner: Debug + Send + Sync {
     /// Starts a task.
@@ -59,16 +61,25 @@ impl Tasks {
 
     /// Runs a task until the group ends.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// All tasks have one type from here on, so that tokio's machinery is compiled once, and not for each of them.
+    fn spawn_boxed(&self, task: BoxedTask) {
         let end = self.end.clone();
-        self.spawn_to_completion(async move { end.run_until_cancelled(task).await.unwrap_or(()) });
+        self.start(Box::pin(async move { end.run_until_cancelled(task).await.unwrap_or(()) }));
     }
 
     /// Runs a task that ends by itself, or with its thread.
     pub fn spawn_to_completion(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = self.tracker.track_future(task);
+        self.start(Box::pin(task));
+    }
+
+    fn start(&self, task: BoxedTask) {
+        let task = Box::pin(self.tracker.track_future(task));
         match &self.runner {
-            Some(runner) => runner.run(Box::pin(task)),
-            None => drop(Handle::current().spawn(task)),
+            Some(runner) => runner.run(task),
+            None => Handle::current().run(task),
         }
     }
 
