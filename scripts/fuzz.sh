@@ -10,12 +10,12 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all="client_hello connect dns_query first_reply import packet_guard pem proxy_header tls websocket"
+all="client_certificate client_hello connect dns_query first_reply import packet_guard pem proxy_header tls websocket"
 seconds=60
 case "${1-}" in
     --check)
         # Nothing is linked, so libFuzzer need not be built.
-        CUSTOM_LIBFUZZER_PATH=$PWD/libfuzzer.a exec cargo clippy --locked --manifest-path fuzz/Cargo.toml -- -D warnings
+        CUSTOM_LIBFUZZER_PATH=$PWD/libfuzzer.a exec cargo clippy --locked --manifest-path fuzz/Cargo.toml --all-features -- -D warnings
         ;;
     [0-9]*) seconds=$1; shift ;;
 esac
@@ -40,10 +40,11 @@ compares="-Cllvm-args=-sanitizer-coverage-trace-compares"
 
 # build FOLDER FLAGS TARGET...
 build() {
-    local folder=$1 flags=$2
+    local folder=$1 flags=$2 features=""
     shift 2
+    case " $* " in *" client_certificate "*) features=verifier ;; esac
     RUSTFLAGS="--cfg fuzzing -Ccodegen-units=1 $coverage $flags" CARGO_TARGET_DIR=$folder \
-        cargo build --quiet --locked --release --manifest-path fuzz/Cargo.toml --target "$host" "${@/#/--bin=}"
+        cargo build --quiet --locked --release --manifest-path fuzz/Cargo.toml --target "$host" --features "$features" "${@/#/--bin=}"
 }
 
 # Tracing comparisons helps the fuzzer find inputs for the decoders. `tls` is built without it: its input is a script, and tracing every
@@ -72,6 +73,8 @@ for target in "$@"; do
     options=(-max_len=1024)
     # Longer scripts find nothing that short ones miss. Prioritising rare features (-entropic) costs more than an execution.
     [ "$target" != tls ] || options=(-max_len=128 -entropic=0)
+    # Three certificates with RSA keys.
+    [ "$target" != client_certificate ] || options=(-max_len=4096)
     echo "== $target: $seconds s, $seeds seeds"
     # New inputs are written to the first directory. The seeds are only read.
     "$(folder_of "$target")/$host/release/$target" "fuzz/corpus/$target" "fuzz/seeds/$target" \

@@ -225,7 +225,7 @@ fn types_that_other_modules_see_have_names_of_their_own() {
 /// The fuzz targets test the behaviour of these libraries.
 #[test]
 fn the_fuzz_targets_have_the_libraries_that_ship() {
-    for library in ["rustls", "hickory-proto"] {
+    for library in ["rustls", "rustls-webpki", "hickory-proto"] {
         let version = |lock: &str| {
             let text = fs::read_to_string(lock).unwrap();
             let (_, rest) = text.split_once(&format!("name = \"{library}\"\n")).expect(lock);

@@ -21,6 +21,8 @@ mod device_certificate_tests;
 mod device_tests;
 mod distinguished_name;
 mod files;
+#[cfg(feature = "fuzzing")]
+mod fuzzing;
 #[cfg(test)]
 mod handshake_pair;
 mod identity;
@@ -47,6 +49,8 @@ pub use describe::{LEGACY_ADVICE, describe};
 pub use files::TlsFiles;
 pub use files::cert_dir::keys_in_folder;
 pub use files::report::{TlsFinding, TlsReport};
+#[cfg(feature = "fuzzing")]
+pub use fuzzing::client_verifier;
 pub use policy::{GROUPS, ciphers};
 pub use settings::{
     CipherOrder, ClientAuth, ClientSettings, CrlExpired, MinVersion, PairSettings, ServerSettings,
