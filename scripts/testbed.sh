@@ -2,7 +2,7 @@
 # Runs a command of scripts/testbed: [TIDEGATE=path] scripts/testbed.sh COMMAND [ARGUMENT]...
 #
 # Without a command it lists them, and `help COMMAND` describes one. Without TIDEGATE, they build the binary.
-# The links to this file, such as compare.sh, run the command of their name.
+# scripts/bench.sh is a link to this file, and runs the command `bench`.
 set -euo pipefail
 # shellcheck source=scripts/testbed/launch.sh
 . "$(dirname "$0")/testbed/launch.sh"
@@ -11,11 +11,36 @@ set -euo pipefail
 
 # Runs the acceptance tests, with real brokers and proxies.
 #
-#   testbed.sh acceptance [--quick] [OPTION OF PYTEST]...     for example -k dns
+#   testbed.sh acceptance [--quick] [OPTION OF PYTEST]...          all tests, or a selection such as -k dns
+#   testbed.sh acceptance FILE [--quick] [OPTION OF PYTEST]...     one file of testbed/acceptance, such as test_dns.py, with its output
 #
+# With --quick, the first form runs several tests at a time. Without it, the tests also take measurements, so they run one by one.
+# LOADGEN is the example loadgen, by default that of the same build as TIDEGATE.
 # RELEASED is the binary of an earlier release, for the mixed tier. scripts/build-released.sh builds one.
 command_acceptance() {
-    exec "$scripts_dir/acceptance/all.sh" "$@"
+    local tests=. options=(--numprocesses=auto --maxschedchunk=1)
+    if [[ ${1-} == test_*.py* ]]; then
+        tests=$1
+        # A single file is run for what it shows.
+        options=(--verbose --capture=no)
+        shift
+    fi
+
+    need mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx openssl=openssl ip=iproute2 \
+        nft=nftables setpriv=util-linux "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime"
+    if [[ " $* " != *" --quick "* ]]; then
+        case $tests in . | test_websocket.py*) need chromium=chromium node=nodejs /usr/share/nodejs/mqtt=node-mqtt ;; esac
+        case $tests in . | test_floating_address.py*) need keepalived=keepalived ;; esac
+    fi
+    need_python
+
+    if [ -z "${TIDEGATE:-}" ]; then
+        (cd "$scripts_dir/.." && cargo build --release --locked --bin tidegate --example loadgen)
+        TIDEGATE=$target_dir/release/tidegate
+    fi
+    TIDEGATE=$(realpath --canonicalize-existing "$TIDEGATE")
+    export TIDEGATE LOADGEN=${LOADGEN:-${TIDEGATE%/*}/examples/loadgen}
+    exec python3 -m pytest "$scripts_dir/testbed/acceptance/$tests" "${options[@]}" "$@"
 }
 
 # Measures the cost of a connection, a message and a byte, beside HAProxy, NGINX, a minimal forwarder and Envoy.
@@ -351,11 +376,7 @@ list() {
     done
 }
 
-case $(basename "$0" .sh) in
-testbed) ;;
-test-page) set -- page "$@" ;;
-*) set -- "$(basename "$0" .sh)" "$@" ;;
-esac
+if [ "$(basename "$0")" = bench.sh ]; then set -- bench "$@"; fi
 action=run
 case ${1-} in help | --help | -h | --list) action=describe && shift ;; esac
 if [ $# -eq 0 ]; then

@@ -5,7 +5,7 @@
 # manual is a section of the documentation.
 #
 # The label namespace separates several tiers. An incident has one alert as far as possible: it counts instances instead of repeating itself
-# for each, and a cause silences its consequences. scripts/incidents.sh plays incidents to these rules.
+# for each, and a cause silences its consequences. `scripts/testbed.sh incidents` plays incidents to these rules.
 #
 # Users' routes and silences name alerts, so none is renamed, removed or merged into another (tests/it/contract.rs). That is why four of them
 # can fire beside a more general one.

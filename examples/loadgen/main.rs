@@ -1,7 +1,7 @@
 //! Thousands of brokers and clients for experiments: `loadgen broker` and `loadgen clients`. `loadgen bench` is both in one lean process,
 //! to measure a proxy between them. `loadgen floor` is the cheapest such proxy.
 //!
-//! The others read commands from standard input and reply to each with one line, for scripts such as scripts/fairness.sh and bench.sh. The
+//! The others read commands from standard input and reply to each with one line, for the commands of scripts/testbed.sh. The
 //! reply to an invalid line is `error ...`; the end of the input ends the program. The limit of open files limits the connections of a
 //! process, so larger runs start several.
 //!

@@ -211,7 +211,7 @@ class Side:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/compare.sh closes", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh compare closes", description=__doc__)
     parser.add_argument("seeds", nargs="*", type=seed_range, default=[range(1, 51)], help="such as 7 or 1-50, which is the default")
     parser.add_argument("--only", action="append", choices=CLOSES, help="play this kind of close; can be repeated (default: all)")
     parser.add_argument("--kinds", type=int, help="play only so many kinds with each seed; they take turns")

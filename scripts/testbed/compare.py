@@ -85,7 +85,7 @@ def _cases(text: str) -> Sequence[int | str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/compare.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh compare", description=__doc__)
     seeds_help = f"such as 7 or 1-20, which is the default; or a fixed script: {', '.join(FIXED_SCRIPTS)}"
     parser.add_argument("seeds", nargs="*", type=_cases, default=[range(1, 21)], help=seeds_help)
     parser.add_argument("--seconds", type=float, default=25, help="the least length of each script (default: 25)")

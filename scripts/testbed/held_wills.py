@@ -143,7 +143,7 @@ def _report(probe: str, rounds: list[tuple[list[float], list[float]]]) -> float:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/held-wills.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh held-wills", description=__doc__)
     parser.add_argument("--wills", type=int, default=9000, help="default: 9000")
     parser.add_argument("--rounds", type=int, default=20, choices=range(2, 41), metavar="2-40", help="default: 20")
     parser.add_argument("--control", action="store_true", help="show the noise: both instances have idle connections")

@@ -43,7 +43,7 @@ async def level(number: int, folder: Path) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/level.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh level", description=__doc__)
     parser.add_argument("runs", nargs="?", type=int, default=20, help="default: 20")
     add_jobs_option(parser)
     options = parser.parse_args()

@@ -25,7 +25,7 @@ BACK_WITHIN_S = 30.0
 
 
 def commands() -> dict[str, list[str]]:
-    """Returns the program of each library. scripts/libraries.sh has built and installed what they need."""
+    """Returns the program of each library. `scripts/testbed.sh libraries` has built and installed what they need."""
     folder = os.environ["LIBRARIES"]
     return {
         "libmosquitto": [f"{folder}/with_libmosquitto"],
@@ -93,7 +93,7 @@ async def _silent(site: Site[Tidegate], client_ids: list[str], seconds: float) -
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/libraries.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh libraries", description=__doc__)
     parser.add_argument("kinds", nargs="*", help=f"of {', '.join(CLOSES)} (default: all)")
     add_jobs_option(parser)
     options = parser.parse_args()

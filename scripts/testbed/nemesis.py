@@ -143,7 +143,7 @@ class Nemesis:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/soak.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh soak", description=__doc__)
     parser.add_argument("seconds", type=int, nargs="?", default=3600, help="after the first round (default: 3600)")
     parser.add_argument("--seed", type=int, default=1, help="chooses the tier, the clients and the faults (default: 1)")
     parser.add_argument("--clients", type=int, default=100, help="default: 100")

@@ -1,6 +1,6 @@
 //! A tier of real processes that gossip over UDP: membership and shared connection counts.
 //!
-//! Every test has its own addresses, 127.0.X.1 to 127.0.X.3. Load and timing are measured by scripts/fairness.sh.
+//! Every test has its own addresses, 127.0.X.1 to 127.0.X.3. Load and timing are measured by `scripts/testbed.sh fairness`.
 
 use crate::live::run_cli;
 use crate::running::{BINARY, RunningBinary};
@@ -288,7 +288,7 @@ async fn thirty_clients_over_three_instances_are_ten_per_broker() {
         let mut clients = Vec::new();
         for number in 0..30 {
             clients.push(tier.connect(number % 3).await.unwrap());
-            // Waits until all instances count the connection, however busy the machine is. scripts/fairness.sh does not wait.
+            // Waits until all instances count the connection, however busy the machine is. `scripts/testbed.sh fairness` does not wait.
             for index in 0..3 {
                 tier.wait_total(index, number as u64 + 1).await;
             }

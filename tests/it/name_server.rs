@@ -1,4 +1,4 @@
-//! `[name_server]` and `level --instances` on a tier of real processes. scripts/names.sh tests them behind real resolvers.
+//! `[name_server]` and `level --instances` on a tier of real processes. `scripts/testbed.sh names` tests them behind real resolvers.
 
 use crate::cluster::{Tier, new_key};
 use crate::live::connect;

@@ -35,7 +35,7 @@ fn client(authority: &Ca, version: &'static SupportedProtocolVersion) -> Arc<Cli
 #[test]
 fn an_invalid_server_name_is_ignored() {
     let store = store(&settings(), None);
-    // In TLS 1.3 this client computes the binder before the name is changed. scripts/acceptance tests resumption with OpenSSL.
+    // In TLS 1.3 this client computes the binder before the name is changed. The acceptance tests check resumption with OpenSSL.
     let (full, resumed) = (HandshakeKind::Full, HandshakeKind::Resumed);
     for (version, kinds) in [(&TLS12, &[full, resumed][..]), (&TLS13, &[full])] {
         let config = client(&Ca::new("any"), version);

@@ -1,4 +1,4 @@
-"""The acceptance tests: tidegate between real clients, brokers and proxies. scripts/acceptance/all.sh runs them with pytest.
+"""The acceptance tests: tidegate between real clients, brokers and proxies. `scripts/testbed.sh acceptance` runs them with pytest.
 
     conftest    the fixtures, --quick, and a network namespace for each test
     bed         starts the servers of a test, and waits for conditions

@@ -67,7 +67,7 @@ async def totals(site: LoadSite) -> list[float]:
 
 
 async def main():
-    parser = argparse.ArgumentParser(prog="scripts/cluster-cost.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh cluster-cost", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="3 members, 10 endpoints, 3 s")
     parser.add_argument("--members", type=int, action="append")
     parser.add_argument("--changes", type=float, action="append", help="per second and instance; default 0 (at rest) and 500")

@@ -1,4 +1,4 @@
-"""The runs of scripts/fairness.sh. --help prints the docstring of each run. All counts come from the brokers."""
+"""The runs of `scripts/testbed.sh fairness`. --help prints the docstring of each run. All counts come from the brokers."""
 
 import argparse
 import asyncio
@@ -322,7 +322,7 @@ RUNS = {
 async def main():
     described = "\n".join(f"  {getattr(Runs, name).__doc__}" for names in RUNS.values() for name in names)
     parser = argparse.ArgumentParser(
-        prog="scripts/fairness.sh", epilog="runs:\n" + described, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/testbed.sh fairness", epilog="runs:\n" + described, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--quick", action="store_true", help="small counts")
     parser.add_argument("--local", action="store_true", help="also instances that do not talk to each other")

@@ -104,7 +104,9 @@ async def leaves_them_level(clients: int, rounds: int, transport: Transport) -> 
 
 
 async def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/storm.sh", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="scripts/testbed.sh storm", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--clients", type=int, default=4000)
     parser.add_argument("--budget", type=int, default=600, help="new connections per second over the tier")
     parser.add_argument("--level", action="store_true", help="measure how even the brokers are")

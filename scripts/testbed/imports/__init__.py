@@ -5,5 +5,5 @@ haproxy, nginx        grammars that make a case from a seed
 emqx                  cases like the configurations in EMQX's manual, which have to import without a TODO
 pki, brokers          certificates; brokers that record how a client has reached them
 probes                clients, and what happens to them
-compare               the command, started by scripts/imports.sh
+compare               the command, started by `scripts/testbed.sh imports`
 """

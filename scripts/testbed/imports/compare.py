@@ -157,7 +157,7 @@ def _seeds(text: str) -> range:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/imports.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh imports", description=__doc__)
     parser.add_argument("seeds", nargs="*", type=_seeds, default=[range(1, 21)], metavar="SEED | FIRST-LAST")
     parser.add_argument("--only", choices=SUITES, action="append", help="run only this suite (default: all)")
     parser.add_argument("--print", action="store_true", help="print the configurations and run nothing")

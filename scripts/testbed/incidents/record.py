@@ -70,13 +70,13 @@ async def play(playing: list[Incident], folder: Path, minutes: int) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="scripts/incidents.sh record", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh incidents record", description=__doc__)
     parser.add_argument("folder", type=Path)
     parser.add_argument("--minutes", type=int, default=16)
     parser.add_argument("--only", action="append", choices=[kind.name() for kind in incidents()])
     options = parser.parse_args()
     if not has_own_namespace():
-        sys.exit("this changes the firewall and mounts file systems; scripts/incidents.sh gives it namespaces of its own")
+        sys.exit("this changes the firewall and mounts file systems; `scripts/testbed.sh incidents` gives it namespaces of its own")
     folder = options.folder.resolve()
     wanted = [kind for kind in incidents() if not options.only or kind.name() in options.only]
     # The servers end with this process.

@@ -1,4 +1,4 @@
-"""The tier's own name, behind a root zone and Debian's resolvers. scripts/names.sh runs it.
+"""The tier's own name, behind a root zone and Debian's resolvers. `scripts/testbed.sh names` runs it.
 
 dns         a stub resolver, the root server, and the four resolvers
 world       a tier with [name_server], and clients that use one address of its name

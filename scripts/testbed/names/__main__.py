@@ -34,7 +34,7 @@ async def play(scenario: str, folder: Path) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/names.sh", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh names", description=__doc__)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"default: all of {', '.join(SCENARIOS)}")
     parser.add_argument("--jobs", type=int, default=1, help="runs at a time (default: 1, because flood measures)")
     options = parser.parse_args()

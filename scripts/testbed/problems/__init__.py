@@ -1,4 +1,4 @@
-"""What the problems of a tier say, with real processes. scripts/problems.sh runs the commands.
+"""What the problems of a tier say, with real processes. `scripts/testbed.sh problems` runs the commands.
 
 scene       three instances with default settings, three mosquittos, and clients
 healthy     a long time of upgrades, reloads, `empty` and `level`, without a problem at any moment

@@ -103,7 +103,7 @@ async def healthy(seconds: int, folder: Path) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/problems.sh healthy", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh problems healthy", description=__doc__)
     parser.add_argument("seconds", nargs="?", type=int, default=3600, help="at least; default: 3600")
     seconds = parser.parse_args().seconds
     return run_all(healthy, [seconds], jobs=1, timeout_s=seconds + 600)

@@ -107,7 +107,7 @@ async def play(pictures: Path | None, released: str | None, name: str, folder: P
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/problems.sh incidents", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh problems incidents", description=__doc__)
     parser.add_argument("names", nargs="*", help=f"default: {', '.join(CASES)}; also: many")
     parser.add_argument("--pictures", type=Path, help="a folder for screenshots of each incident")
     parser.add_argument("--released", help="the binary of another release, for the second instance")

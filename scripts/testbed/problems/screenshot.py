@@ -36,7 +36,7 @@ async def take(picture: Path, _case: str, folder: Path) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/problems.sh screenshot", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh problems screenshot", description=__doc__)
     parser.add_argument("file", nargs="?", type=Path, default=PICTURE, help="default: docs/status-page.png")
     return run_all(functools.partial(take, parser.parse_args().file), ["screenshot"], jobs=1, timeout_s=400)
 

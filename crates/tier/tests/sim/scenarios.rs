@@ -259,7 +259,8 @@ fn steady_churn_stays_even() {
     assert!(watch.spread_mean() <= 8.0, "{watch:?}");
 }
 
-/// The first two are the load of `scripts/cluster-cost.sh`. On so few connections, chance makes gaps that are claimed all the time.
+/// The first two are the load of `scripts/testbed.sh cluster-cost`. On so few connections, chance makes gaps that are claimed
+/// all the time.
 #[test]
 fn steady_churn_costs_no_claims_on_many_connections() {
     let loads = [(3, 100, 100, 250), (10, 100, 100, 150), (3, 3, 100, 250), (3, 3, 10_000, 250)];

@@ -1,1 +1,0 @@
-testbed.sh
