@@ -5,10 +5,10 @@
 # depends on the libraries of the binary; a static binary (--binary with that of build-image.sh) needs none.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=scripts/lib.sh
-. scripts/lib.sh
-# shellcheck source=scripts/architecture.sh
-. scripts/architecture.sh
+# shellcheck source=scripts/lib/common.sh
+. scripts/lib/common.sh
+# shellcheck source=scripts/package/architecture.sh
+. scripts/package/architecture.sh
 
 binary=""
 out=${CARGO_TARGET_DIR:-target}/debian
@@ -57,7 +57,7 @@ completions fish fish/vendor_completions.d/tidegate.fish
 install -D -m 0644 deploy/systemd/tidegate.service "$root/lib/systemd/system/tidegate.service"
 # README, manual, examples, alert rules and the dashboard.
 documents=$root/usr/share/doc/tidegate
-python3 scripts/package-files.py "$documents"
+python3 scripts/package/package-files.py "$documents"
 cp "$documents/LICENSE" "$documents/copyright"
 chmod -R u=rwX,go=rX "$documents"
 

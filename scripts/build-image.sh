@@ -5,8 +5,8 @@
 # --tag TAG      names the image [default: tidegate:latest]
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=scripts/lib.sh
-. scripts/lib.sh
+# shellcheck source=scripts/lib/common.sh
+. scripts/lib/common.sh
 
 binary=""
 tag=tidegate:latest
@@ -26,7 +26,7 @@ mkdir -p "$context/rootfs/etc/tidegate"
 install -m 0755 "$binary" "$context/rootfs/tidegate"
 copy_libraries "$context/rootfs" "$binary"
 need python3=python3
-python3 scripts/sbom.py "$binary" >"$context/rootfs/sbom.cdx.json"
+python3 scripts/package/sbom.py "$binary" >"$context/rootfs/sbom.cdx.json"
 chmod 0644 "$context/rootfs/sbom.cdx.json"
 install -m 0644 deploy/image/tidegate.toml "$context/rootfs/etc/tidegate/tidegate.toml"
 authorities=/etc/ssl/certs/ca-certificates.crt

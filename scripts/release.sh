@@ -7,12 +7,12 @@
 # --guided makes a profile-guided build: a connect costs a tenth less, and the build takes more than twice as long.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=scripts/lib.sh
-. scripts/lib.sh
-# shellcheck source=scripts/architecture.sh
-. scripts/architecture.sh
-# shellcheck source=scripts/profile-guided.sh
-. scripts/profile-guided.sh
+# shellcheck source=scripts/lib/common.sh
+. scripts/lib/common.sh
+# shellcheck source=scripts/package/architecture.sh
+. scripts/package/architecture.sh
+# shellcheck source=scripts/package/profile-guided.sh
+. scripts/package/profile-guided.sh
 
 binary=""
 is_guided=""
@@ -52,14 +52,14 @@ install -m 0755 "$binary" "$root/tidegate"
 for shell in bash zsh fish; do
     "${emulator[@]}" "$binary" completions "$shell" >"$root/completions/tidegate.$shell"
 done
-python3 scripts/package-files.py "$root"
+python3 scripts/package/package-files.py "$root"
 tar --create --gzip --owner 0 --group 0 --file "$out/$name.tar.gz" --directory "$stage" "$name"
 
 # A chart's package is a tarball of its folder. The alerts and the dashboard in it are links.
 tar --create --gzip --owner 0 --group 0 --dereference --file "$out/tidegate-$version.tgz" --directory deploy/helm tidegate
 
 ./scripts/build-deb.sh --binary "$binary" --out "$out"
-python3 scripts/sbom.py "$binary" ${rust_target:+"$rust_target"} >"$out/$name.cdx.json"
+python3 scripts/package/sbom.py "$binary" ${rust_target:+"$rust_target"} >"$out/$name.cdx.json"
 if [ "${#emulator[@]}" -eq 0 ] && engine_for "the image of a release"; then
     ./scripts/build-image.sh --binary "$binary" --tag "tidegate:$version"
     docker save --output "$out/tidegate-$version-image.tar" "tidegate:$version"

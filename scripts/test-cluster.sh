@@ -10,8 +10,8 @@
 # SCENARIO       only these, in their order; `--list` names them
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=scripts/lib.sh
-. scripts/lib.sh
+# shellcheck source=scripts/lib/common.sh
+. scripts/lib/common.sh
 # shellcheck source=scripts/testbed/containers/images.sh
 . scripts/testbed/containers/images.sh
 

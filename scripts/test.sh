@@ -17,8 +17,8 @@ for name in TIDEGATE LOADGEN RELEASED; do
     if [ -n "${!name-}" ]; then export "$name=$(realpath --canonicalize-missing "${!name}")"; fi
 done
 cd "$(dirname "$0")/.."
-# shellcheck source=scripts/lib.sh
-. scripts/lib.sh
+# shellcheck source=scripts/lib/common.sh
+. scripts/lib/common.sh
 
 FIRST_PACKAGES=(
     python3=python3 shellcheck=shellcheck mosquitto=mosquitto mosquitto_pub=mosquitto-clients openssl=openssl ip=iproute2 ss=iproute2
@@ -114,7 +114,7 @@ run_deny() {
 # The codecs must also build without a TLS library.
 run_features() { cargo clippy --locked --package tidegate-wire -- -D warnings; }
 
-run_docs() { RUSTDOC=$PWD/scripts/doc-warnings.sh cargo test "${BUILD[@]}" --workspace --doc; }
+run_docs() { RUSTDOC=$PWD/scripts/lib/doc-warnings.sh cargo test "${BUILD[@]}" --workspace --doc; }
 
 # What the tests of the pure crates have beyond the first gate: the long ones, and more seeds.
 run_simulation() {
@@ -130,12 +130,12 @@ run_fuzz() { ./scripts/fuzz.sh --check; }
 
 run_deploy() {
     binaries
-    ./scripts/check-deploy.sh --binary "$TIDEGATE"
+    ./scripts/deploy/check-deploy.sh --binary "$TIDEGATE"
 }
 
 run_release() {
     binaries
-    ./scripts/test-release.sh --binary "$TIDEGATE" --out "$scratch/release"
+    ./scripts/package/test-release.sh --binary "$TIDEGATE" --out "$scratch/release"
 }
 
 # Allocations and heap bytes are counted by tests/cost.rs.
@@ -153,7 +153,7 @@ run_instructions() {
 acceptance() {
     binaries
     local selection=() released
-    released=${RELEASED:-$(./scripts/build-released.sh)}
+    released=${RELEASED:-$(./scripts/package/build-released.sh)}
     if [ -z "$released" ]; then
         skip_unavoidably "the mixed tier" "git is missing, or this clone lacks the commit of the last release"
         selection=(-k "not mixed_tier")
@@ -165,7 +165,7 @@ acceptance() {
 older_release() {
     [ -z "${RELEASED-}" ] || return 0
     local older
-    older=$(./scripts/build-released.sh "$OLDER_RELEASE")
+    older=$(./scripts/package/build-released.sh "$OLDER_RELEASE")
     if [ -z "$older" ]; then
         skip_unavoidably "the mixed tier with $OLDER_RELEASE" "git is missing, or this clone lacks that commit"
     else
@@ -174,8 +174,8 @@ older_release() {
 }
 
 build_releases() {
-    ./scripts/build-released.sh
-    ./scripts/build-released.sh "$OLDER_RELEASE"
+    ./scripts/package/build-released.sh
+    ./scripts/package/build-released.sh "$OLDER_RELEASE"
 }
 
 # The part of `acceptance` that does not depend on real time.
@@ -206,7 +206,7 @@ run_imports() {
 run_chains() {
     binaries
     local released
-    released=${RELEASED:-$(./scripts/build-released.sh)}
+    released=${RELEASED:-$(./scripts/package/build-released.sh)}
     RELEASED=$released ./scripts/testbed.sh chains
 }
 
@@ -214,14 +214,14 @@ run_deb() {
     binaries
     local package=(--binary "$TIDEGATE")
     if [ -d "$scratch/release" ]; then package=(--package "$scratch"/release/tidegate_*.deb); fi
-    ./scripts/test-deb.sh "${package[@]}"
+    ./scripts/package/test-deb.sh "${package[@]}"
 }
 
 # Only --all runs it, because it fetches nine TLS libraries. The seeds give each of them 17 combinations.
 run_devices() {
     binaries
     local released
-    released=${RELEASED:-$(./scripts/build-released.sh)}
+    released=${RELEASED:-$(./scripts/package/build-released.sh)}
     RELEASED=$released ./scripts/testbed.sh devices 1-153
     RELEASED=$released ./scripts/testbed.sh devices resumption
 }
@@ -316,7 +316,7 @@ first_gate() {
 second_gate() {
     start_job shipped build_shipped
     sections tools deny features docs simulation fuzz
-    if docker info >/dev/null 2>&1; then start_job image ./scripts/test-deb.sh --image; fi
+    if docker info >/dev/null 2>&1; then start_job image ./scripts/package/test-deb.sh --image; fi
     if [ "${TEST_ACCEPTANCE-}" != no ] && [ -z "${RELEASED-}" ]; then start_job released build_releases; fi
     for job in "${!job_pids[@]}"; do wait_job "$job"; done
     binaries

@@ -16,7 +16,7 @@ set -euo pipefail
 #
 # With --quick, the first form runs several tests at a time. Without it, the tests also take measurements, so they run one by one.
 # LOADGEN is the example loadgen, by default that of the same build as TIDEGATE.
-# RELEASED is the binary of an earlier release, for the mixed tier. scripts/build-released.sh builds one.
+# RELEASED is the binary of an earlier release, for the mixed tier. scripts/package/build-released.sh builds one.
 command_acceptance() {
     local tests=. options=(--numprocesses=auto --maxschedchunk=1)
     if [[ ${1-} == test_*.py* ]]; then
@@ -212,9 +212,9 @@ command_instructions() {
 
 # Tests the chart on a real Kubernetes; needs root.
 #
-# The head of scripts/test-kubernetes.sh has the options.
+# The head of scripts/deploy/test-kubernetes.sh has the options.
 command_kubernetes() {
-    exec "$scripts_dir/test-kubernetes.sh" "$@"
+    exec "$scripts_dir/deploy/test-kubernetes.sh" "$@"
 }
 
 # Runs `tidegate level` on brokers at 150/150/0, again and again.

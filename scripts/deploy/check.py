@@ -1,4 +1,4 @@
-"""Checks the files in deploy/; scripts/check-deploy.sh runs it.
+"""Checks the files in deploy/; scripts/deploy/check-deploy.sh runs it.
 
 It renders the Helm chart and the kustomize files, and validates the results with the schemas of the Kubernetes API. It
 validates the compose files with the Compose specification, and the configurations inside with `tidegate check`.

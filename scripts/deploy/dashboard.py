@@ -1,4 +1,4 @@
-"""Checks that Grafana knows every setting of the dashboard, by Grafana's own types; scripts/check-deploy.sh runs it.
+"""Checks that Grafana knows every setting of the dashboard, by Grafana's own types; scripts/deploy/check-deploy.sh runs it.
 
 tests/it/deploy.rs checks the queries.
 """

@@ -28,7 +28,7 @@ scripts/testbed.sh lists and runs the commands. Their modules, and those that on
     chains/      chains               client certificates, good and bad
     bench/       bench, instructions
     experiments/ fairness, storm, scale, split, cluster-cost
-    containers/  cluster, memory      also for test-deb.sh
+    containers/  cluster, memory      also for scripts/package/test-deb.sh
     test_page    page
     guide/       guide
     nemesis      soak                 faults, invariants, resources

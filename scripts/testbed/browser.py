@@ -1,4 +1,4 @@
-"""Chromium with the status page of an instance. It needs Playwright, and the packages in BROWSER_PACKAGES of scripts/tools.sh."""
+"""Chromium with the status page of an instance. It needs Playwright, and the packages in BROWSER_PACKAGES of scripts/lib/tools.sh."""
 
 import contextlib
 import os

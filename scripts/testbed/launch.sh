@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Sourced by scripts/testbed.sh after `set -euo pipefail`.
 
-# shellcheck source=scripts/lib.sh
-. "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../lib/common.sh"
 
 target_dir=$(cd "$scripts_dir/.." && realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 

@@ -1,4 +1,5 @@
-"""What this machine has and lacks: the files of Debian's packages, and the list of skipped tests. scripts/lib.sh has the same for shells.
+"""What this machine has and lacks: the files of Debian's packages, and the list of skipped tests.
+scripts/lib/common.sh has the same for shells.
 
 As a plugin of pytest, it adds each skipped test to that list.
 """
@@ -12,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def packaged(pattern: str) -> str:
-    """Returns where a file of a Debian package is: at this absolute path, or among those that scripts/tools.sh has unpacked."""
+    """Returns where a file of a Debian package is: at this absolute path, or among those that scripts/lib/tools.sh has unpacked."""
     found = glob.glob(pattern) or glob.glob(glob.escape(os.environ.get("TIDEGATE_TOOLS_ROOT", "")) + pattern)
     if not found:
         raise FileNotFoundError(f"{pattern} is neither installed nor unpacked; the shell script of this command unpacks it")

@@ -364,7 +364,7 @@ def circumstances() -> str:
 
 
 def build() -> str:
-    command = ["bash", "-c", ". scripts/lib.sh && build_shipped"]
+    command = ["bash", "-c", ". scripts/lib/common.sh && build_shipped"]
     return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
 
 

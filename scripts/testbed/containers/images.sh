@@ -1,6 +1,7 @@
 # shellcheck shell=bash
-# Builds the images of the tests from this machine's programs, without a registry; sourced after lib.sh. FOLDER is for temporary files.
-# shellcheck disable=SC2154 # lib.sh sets scripts_dir.
+# Builds the images of the tests from this machine's programs, without a registry; sourced after lib/common.sh.
+# FOLDER is for temporary files.
+# shellcheck disable=SC2154 # lib/common.sh sets scripts_dir.
 
 # scratch_image ROOT [COMMAND]...: turns the folder ROOT into the image tidegate-test-NAME, where NAME is the folder's name.
 scratch_image() {

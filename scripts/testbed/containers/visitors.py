@@ -1,4 +1,4 @@
-"""A crowd of clients for scripts/test-deb.sh, until SIGTERM.
+"""A crowd of clients for scripts/package/test-deb.sh, until SIGTERM.
 
 With --stay, it prints "ready" once they are connected. Its last line is "harm: " and what went wrong, as a JSON object.
 """

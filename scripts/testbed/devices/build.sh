@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Builds a client program for each TLS library; sourced by scripts/testbed.sh after lib.sh.
+# Builds a client program for each TLS library; sourced by scripts/testbed.sh after lib/common.sh.
 
 # build_devices: builds into DEVICE_PROGRAMS. A library that is not to be had gets no program, and the run then names it as skipped.
-# shellcheck disable=SC2154 # lib.sh sets scripts_dir.
+# shellcheck disable=SC2154 # lib/common.sh sets scripts_dir.
 build_devices() {
     local sources=$scripts_dir/testbed/programs/devices
     export DEVICE_PROGRAMS=$TIDEGATE_TOOLS/devices

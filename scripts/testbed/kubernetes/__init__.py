@@ -1,4 +1,4 @@
-"""The chart and the kustomize files on a real Kubernetes. scripts/test-kubernetes.sh makes its images, namespaces and cgroup.
+"""The chart and the kustomize files on a real Kubernetes. scripts/deploy/test-kubernetes.sh makes its images, namespaces and cgroup.
 
 cluster       starts the programs of one node
 namespace     kubectl, helm and the API, in one namespace

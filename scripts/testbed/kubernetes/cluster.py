@@ -60,7 +60,7 @@ def reference(name: str) -> str:
 async def start() -> list[Process]:
     """Returns when pods can start. The folder of the cluster is the working directory from then on."""
     if os.getppid() != 1 or [name for _, name in socket.if_nameindex() if name != "lo" and name.startswith(("e", "w"))]:
-        raise SetupError("this mounts over /run and /var: only scripts/test-kubernetes.sh may start it")
+        raise SetupError("this mounts over /run and /var: only scripts/deploy/test-kubernetes.sh may start it")
     os.chdir(folder())
     os.environ.update(HOME=str(folder()), KUBECONFIG=str(folder() / "kubeconfig"), NO_PROXY="*", no_proxy="*")
     os.environ["PATH"] = f"{os.environ['CLUSTER_PROGRAMS']}/bin:{os.environ['PATH']}"

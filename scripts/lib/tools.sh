@@ -1,12 +1,12 @@
 # shellcheck shell=bash
-# Provides the programs that the scripts need without changing the machine; sourced by lib.sh.
+# Provides the programs that the scripts need without changing the machine; sourced by lib/common.sh.
 #
 # Debian's packages are unpacked, never installed: that needs no root and runs no maintainer script, so there is no user, service or file
 # in /etc afterwards. Everything is in one folder, target/tools or TIDEGATE_TOOLS, which may be deleted at any time:
 #   root/  the files of Debian's packages     apt/    package lists, if those of the machine do not serve
 #   venv/  Python packages                    conda/  programs from conda-forge
 
-scripts_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+scripts_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
 # Files that several scripts need.
 # shellcheck disable=SC2034
@@ -55,10 +55,10 @@ need() {
     done
 }
 
-# need_python [REQUIREMENTS]: installs these Python packages, by default scripts/requirements.txt, into the virtual environment.
+# need_python [REQUIREMENTS]: installs these Python packages, by default scripts/lib/requirements.txt, into the virtual environment.
 # shellcheck disable=SC2120 # Most callers take the default.
 need_python() {
-    local requirements=${1:-$scripts_dir/requirements.txt}
+    local requirements=${1:-$scripts_dir/lib/requirements.txt}
     need python3=python3 && exclusively venv install_requirements "$requirements" && hash -r
 }
 

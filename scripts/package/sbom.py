@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints a software bill of materials in CycloneDX 1.5: scripts/sbom.py BINARY [RUST TARGET] >sbom.cdx.json
+"""Prints a software bill of materials in CycloneDX 1.5: scripts/package/sbom.py BINARY [RUST TARGET] >sbom.cdx.json
 
 It lists every crate that `cargo metadata` reports as compiled into the program, with its licence and checksum. Build and test dependencies
 are omitted.
@@ -14,7 +14,7 @@ import tomllib
 
 
 def main():
-    root = pathlib.Path(__file__).resolve().parent.parent
+    root = pathlib.Path(__file__).resolve().parents[2]
     host = next(line.split()[1] for line in subprocess.check_output(["rustc", "-vV"], text=True).splitlines() if line.startswith("host:"))
     command = ["cargo", "metadata", "--locked", "--format-version", "1", "--filter-platform", sys.argv[2] if sys.argv[2:] else host]
     metadata = json.loads(subprocess.check_output(command, cwd=root))

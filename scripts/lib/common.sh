@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Functions that the scripts share; sourced, not run.
 
-# shellcheck source=scripts/tools.sh
+# shellcheck source=scripts/lib/tools.sh
 . "$(dirname "${BASH_SOURCE[0]}")/tools.sh"
 
 section_name=""

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Copies the files that ship with the program into a folder: scripts/package-files.py FOLDER
+"""Copies the files that ship with the program into a folder: scripts/package/package-files.py FOLDER
 
 These are the README, the manual, examples, alert rules and the dashboard. They keep their paths from the checkout, so that their links
 work. A link to a file that is not shipped is replaced with its text.
@@ -10,7 +10,7 @@ import re
 import shutil
 import sys
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 FILES = (
     "README.md",
     "LICENSE",

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Tests the chart and the kustomize files on a Kubernetes of one node: [TIDEGATE=path] scripts/test-kubernetes.sh [PYTEST OPTION]...
+# Tests the chart and the kustomize files on a Kubernetes of one node: [TIDEGATE=path] scripts/deploy/test-kubernetes.sh [PYTEST OPTION]...
 #
 # It needs root, Docker, micromamba, cgroup v1, 2 GB of memory and half an hour. The cluster has its own namespaces, without a
 # route out, and ends with this script.
 #
 # TIDEGATE      the binary for the image [default: the static build of scripts/build-image.sh]
-# RELEASED      the binary of c892cfc, whose chart is in tests/fixtures/released [default: from scripts/build-released.sh]
+# RELEASED      the binary of c892cfc, whose chart is in tests/fixtures/released [default: from scripts/package/build-released.sh]
 # --rollouts N  how many rollouts in a row, each followed by a change of the number of pods [default: 1]
 set -euo pipefail
-cd "$(dirname "$0")/.."
-# shellcheck source=scripts/lib.sh
-. scripts/lib.sh
+cd "$(dirname "$0")/../.."
+# shellcheck source=scripts/lib/common.sh
+. scripts/lib/common.sh
 
 refuse() { printf '%s\n' "$1" >&2 && exit 2; }
 [ "$(id -u)" = 0 ] || refuse "the kubelet needs root"
@@ -22,7 +22,7 @@ need containerd=containerd runc=runc iptables=iptables ip=iproute2 sysctl=procps
 need_python || exit 2
 need_conda_environment kubernetes kubernetes-{server,node,client}=1.34 kubernetes-helm=4 etcd coredns cni-plugins ||
     refuse "micromamba did not provide Kubernetes"
-RELEASED=${RELEASED:-$(./scripts/build-released.sh c892cfc)}
+RELEASED=${RELEASED:-$(./scripts/package/build-released.sh c892cfc)}
 [ -n "$RELEASED" ] || refuse "the upgrade needs the history of this repository"
 
 folder=$(mktemp -d -t tidegate-kubernetes.XXXXXX)

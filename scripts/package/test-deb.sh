@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the Debian package and tests it in a container with systemd: ./scripts/test-deb.sh [--binary FILE | --package FILE]
+# Builds the Debian package and tests it in a container with systemd: ./scripts/package/test-deb.sh [--binary FILE | --package FILE]
 #
 # Tests installation, start, a message over TLS, sandboxing, reloads, an invalid configuration, a crash, a hang, an upgrade,
 # remove and purge. Clients connect during reloads, crashes and upgrades, and none may be refused. Finally, a new container
@@ -9,9 +9,9 @@
 # --package FILE tests this package and builds none
 # --image        only builds the container's image
 set -euo pipefail
-cd "$(dirname "$0")/.."
-# shellcheck source=scripts/lib.sh
-. scripts/lib.sh
+cd "$(dirname "$0")/../.."
+# shellcheck source=scripts/lib/common.sh
+. scripts/lib/common.sh
 
 binary=()
 package=""

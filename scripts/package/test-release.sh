@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Builds the files of a release and tests the tarball outside of the checkout: ./scripts/test-release.sh [--binary FILE] [--out FOLDER]
+# Builds the files of a release and tests the tarball outside of the checkout:
+# ./scripts/package/test-release.sh [--binary FILE] [--out FOLDER]
 #
 # Tests the checksums, the links of the manual, `check` with all examples, and a client that connects to a broker.
-# scripts/test-deb.sh does the same with the Debian package and the image.
+# scripts/package/test-deb.sh does the same with the Debian package and the image.
 # --out leaves the files there.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-# shellcheck source=scripts/lib.sh
-. scripts/lib.sh
+cd "$(dirname "$0")/../.."
+# shellcheck source=scripts/lib/common.sh
+. scripts/lib/common.sh
 
 need mosquitto=mosquitto mosquitto_pub=mosquitto-clients python3=python3
 folder=$(mktemp -d)

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034 # The scripts that source it use the variables.
-# The processor that release files are for; sourced after lib.sh.
+# The processor that release files are for; sourced after lib/common.sh.
 
 # choose_architecture: sets the names of that processor, and the programs that run and strip a binary for it. It is that of this host,
 # unless TIDEGATE_ARCHITECTURE is aarch64.

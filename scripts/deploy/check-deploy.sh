@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the files in deploy/ without deploying them: ./scripts/check-deploy.sh [--binary FILE]
+# Checks the files in deploy/ without deploying them: ./scripts/deploy/check-deploy.sh [--binary FILE]
 #
 # Checks the alert rules with promtool, the dashboard against Grafana's types, and the compose files with docker-compose 1.29 and against
 # the Compose specification. Renders the Helm chart and the kustomize files, and compares the results with the Kubernetes API schemas and
@@ -7,9 +7,9 @@
 #
 # --binary FILE  uses this tidegate [default: the debug build]
 set -euo pipefail
-cd "$(dirname "$0")/.."
-# shellcheck source=scripts/lib.sh
-. scripts/lib.sh
+cd "$(dirname "$0")/../.."
+# shellcheck source=scripts/lib/common.sh
+. scripts/lib/common.sh
 
 binary=""
 while [ $# -gt 0 ]; do

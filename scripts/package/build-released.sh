@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Builds a release from this repository's history, for the tests of a mixed tier, and prints the path of its binary:
-# ./scripts/build-released.sh [COMMIT, by default the last release]
+# ./scripts/package/build-released.sh [COMMIT, by default the last release]
 #
 # It prints nothing without git, or if the history lacks that commit, as in a shallow clone.
 # The binary is unoptimised, and is kept in target/released.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 release=${1:-8d595452}
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The profile-guided build of scripts/release.sh; sourced after lib.sh, in the root of the checkout.
+# The profile-guided build of scripts/release.sh; sourced after lib/common.sh, in the root of the checkout.
 
 # build_guided: builds the binary twice, the second time for the paths that the benchmark's loads took in the first, and prints its path.
 build_guided() (
