@@ -178,11 +178,11 @@ fn doubtful_files_give_every_warning_and_note_word_for_word() {
     }
 }
 
-/// `TIDEGATE_BLESS=1 cargo test` replaces the expected output with the current one, for review in the diff.
+/// `UPDATE=1 cargo test` replaces the expected output with the current one, for review in the diff.
 fn assert_expected(file: &Path, printed: &str) {
     assert_no_secret(printed);
     let expected = file.with_extension("expected");
-    if std::env::var_os("TIDEGATE_BLESS").is_some() {
+    if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&expected, printed).unwrap();
     }
     let expected = std::fs::read_to_string(&expected).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The interface that users rely on: commands with options and exit codes, configuration keys, API fields, metrics with labels, alerts,
 //! fields of the access log, and the lines that log what operators do. `tests/fixtures/contract` lists them, one a line. A line that the
 //! binary no longer has is a breaking change.
-//! `CONTRACT=add cargo test --test it contract` adds new ones.
+//! `UPDATE=1 cargo test --test it contract` adds new ones.
 
 use crate::cluster::Tier;
 use crate::live::connect;
@@ -23,11 +23,11 @@ fn hold(name: &str, found: &Lines) {
     let missing: Vec<_> = known.difference(found).collect();
     assert!(missing.is_empty(), "{path}: users rely on {missing:#?}");
     let new: Vec<_> = found.difference(&known).collect();
-    if std::env::var_os("CONTRACT").is_some() {
+    if std::env::var_os("UPDATE").is_some() {
         let lines = found.iter().map(|line| format!("{line}\n"));
         std::fs::write(&path, lines.collect::<String>()).unwrap();
     } else {
-        assert!(new.is_empty(), "{path} lacks {new:#?}; CONTRACT=add adds them");
+        assert!(new.is_empty(), "{path} lacks {new:#?}; UPDATE=1 adds them");
     }
 }
 

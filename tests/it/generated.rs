@@ -400,7 +400,9 @@ fn generated_files_are_fresh() {
         ("docs/commands.md", commands()),
         ("docs/troubleshooting.md", troubleshooting()),
     ] {
-        if std::env::var_os("UPDATE").is_some() {
+        // Other tests read these files at the same time, so a fresh one is not written again.
+        let is_fresh = std::fs::read_to_string(file).is_ok_and(|held| held == text);
+        if !is_fresh && std::env::var_os("UPDATE").is_some() {
             std::fs::write(file, &text).unwrap();
         }
         let held = std::fs::read_to_string(file).unwrap_or_default();

@@ -128,7 +128,7 @@ fn published_configurations_are_converted_and_accepted() {
         }
         assert!(!printed.contains("hunter2"), "{name} shows a password");
         let expected = PathBuf::from(format!("{name}.expected"));
-        if std::env::var_os("TIDEGATE_BLESS").is_some() {
+        if std::env::var_os("UPDATE").is_some() {
             std::fs::write(&expected, &printed).unwrap();
         }
         let expected = std::fs::read_to_string(&expected).unwrap_or_default();
@@ -154,7 +154,7 @@ fn the_manual_shows_what_the_command_prints() {
         // The comment at the top is about the command, which the page explains.
         let printed = printed.splitn(3, '\n').last().unwrap();
         let (at, shown) = example(&text, "toml");
-        if std::env::var_os("TIDEGATE_BLESS").is_some() {
+        if std::env::var_os("UPDATE").is_some() {
             let text = format!("{}{printed}{}", &text[..at], &text[at + shown.len()..]);
             std::fs::write(page, text).unwrap();
             continue;
