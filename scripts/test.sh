@@ -29,8 +29,8 @@ SECOND_PACKAGES=(
     mmdebstrap=mmdebstrap "${BROWSER_PACKAGES[@]}"
 )
 
-# It holds wills in another way than the last release, so a mixed tier with it runs other code.
-OLDER_RELEASE=c892cfc
+# The release before the last one, which is the default of scripts/package/build-released.sh.
+OLDER_RELEASE=8d595452
 
 # The same for every command, so that they share one build. Only the binary that ships has jemalloc.
 BUILD=(--locked --no-default-features)
