@@ -1,4 +1,7 @@
 //! Ends an instance: the drain after a signal, and the remaining connections after a takeover.
+//!
+//! After SIGTERM, `control_loop` publishes to the members that this instance is leaving. Then `/readyz` fails, and after a wait the accept
+//! loops stop. `closing::drain` closes the connections.
 
 use crate::closing::Closer;
 use crate::config::DrainSettings;

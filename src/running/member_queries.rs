@@ -1,4 +1,7 @@
 //! Sends a request to other members, and collects their responses.
+//!
+//! This is how `?tier`, `kick`, `empty` and `level` reach the tier. `admin::handlers` or `admin::reconnects` executes the request here, it
+//! travels as a type of `tidegate_api::member_request`, and `admin::members` executes it there.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -165,9 +165,10 @@ fn every_file_that_a_page_names_exists() {
         for name in code_spans(&text) {
             // Names that begin with a slash are paths of the admin API or of a host.
             let first = name.trim_start_matches("./").split('/').next().unwrap();
-            // ARCHITECTURE.md names files relative to src.
+            // ARCHITECTURE.md names files relative to the sources of a crate.
+            let bases = ["", "src", "crates/brokers/src", "crates/relay/src", "crates/runtime/src"];
             let exists =
-                |name: &str| root().join(name).exists() || root().join("src").join(name).exists();
+                |name: &str| bases.iter().any(|base| root().join(base).join(name).exists());
             let is_path = name.contains('/')
                 && !name.starts_with('/')
                 && !name.contains([' ', '*', '<', ':'])

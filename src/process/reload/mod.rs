@@ -4,6 +4,8 @@
 //! A setting takes effect in one of three ways: its owner gets all of its settings anew, it is read from the active configuration at each
 //! use, or code applies it. Such code destructures its settings without `..`, so a new key does not compile until it is applied there or
 //! named as one of the other kinds. A key that needs a restart is also listed in `transaction::FIXED`.
+//!
+//! The owners are mostly `process::listener_set` and `running::pools`.
 
 mod error;
 mod transaction;

@@ -1,4 +1,8 @@
 //! Operators' orders on endpoints: finds the endpoints and pools that an order refers to, and writes it.
+//!
+//! The admin API writes each order to one table, `tidegate_runtime::orders`, with the rules of `tidegate_tier::orders`. The gossip task sends
+//! it to the other members and merges theirs. `cluster_updates` applies drains, weights and limits to the pools, `running::bans` applies
+//! bans to the listeners, and `file` keeps the table over restarts.
 
 pub(crate) mod cluster_updates;
 pub(crate) mod file;
