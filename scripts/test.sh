@@ -94,7 +94,7 @@ run_tools() {
 binaries() {
     run_tools
     if [ -z "${LOADGEN-}" ]; then
-        cargo build "${BUILD[@]}" --workspace --bins --example loadgen
+        cargo build "${BUILD[@]}" --workspace --bin tidegate --example loadgen
         # For the test that preloads a library, which a static binary ignores.
         export LOADGEN=$debug/examples/loadgen TIDEGATE_DYNAMIC=$debug/tidegate
     fi
@@ -253,8 +253,8 @@ run_timed() {
 }
 
 run_demo() {
-    cargo build "${BUILD[@]}" --example demo
-    in_real_time cargo run "${BUILD[@]}" --example demo -- --once
+    cargo build --locked --package tidegate-demo
+    in_real_time cargo run --locked --package tidegate-demo -- --once
 }
 
 run_acceptance() {

@@ -1,12 +1,22 @@
 //! The whole tier in one process: brokers, a DNS server with their names, three instances of tidegate, and clients.
 //!
-//! `cargo demo` (.cargo/config.toml) and `cargo run --release --example demo` run until Ctrl-C. With `--once` it ends after the table, with
+//! `cargo demo` (.cargo/config.toml) runs until Ctrl-C. With `--once` it ends after the table, with
 //! exit code 1 if the brokers are not level or a message was lost. With other arguments it is `tidegate`, so that `top` needs no other build.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the demo talks to a person")]
 
-#[path = "../tests/support/mod.rs"]
-mod support;
+/// The parts of the tests' support that the demo needs.
+#[path = "../../tests/support"]
+#[expect(dead_code, unreachable_pub, reason = "the tests use more of them")]
+mod support {
+    pub mod brokers;
+    pub mod certs;
+    pub mod client;
+    pub mod dns;
+    pub mod packet;
+    pub mod wait;
+    pub mod websocket;
+}
 
 use anyhow::{Context as _, ensure};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
