@@ -326,6 +326,10 @@ async fn a_broker_that_restarts_quickly_gets_the_next_clients() {
     let rig = Rig::start_bare(&[addr, other.addr()], &format!("{LONG_EJECTION}\n{health}"));
     rig.wait_eligible(2).await;
     first.stop().await;
+    // Otherwise the result of an earlier probe may arrive after the ejection, and begin a trial that fails.
+    let failed =
+        format!("tidegate_probes_total{{pool=\"brokers\",endpoint=\"{addr}\",result=\"down\"}}");
+    rig.wait_metric(&failed, |count| count >= 1.0).await;
     let _before = connect_each(&rig, "before", 4).await;
     wait_state(&rig, addr, "ejected").await;
     let _restarted = FakeBroker::start(addr, Script::Serve).await.unwrap();
