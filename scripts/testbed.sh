@@ -35,7 +35,8 @@ command_acceptance() {
     need_python
 
     if [ -z "${TIDEGATE:-}" ]; then
-        (cd "$scripts_dir/.." && cargo build --release --locked --bin tidegate --example loadgen)
+        # Separately, because a joint build would put the seams for tests into the binary.
+        (cd "$scripts_dir/.." && cargo build --release --locked --example loadgen && cargo build --release --locked --bin tidegate)
         TIDEGATE=$target_dir/release/tidegate
     fi
     TIDEGATE=$(realpath --canonicalize-existing "$TIDEGATE")

@@ -27,7 +27,7 @@ if [ ! -x "$binary" ]; then
     fi
     # An example gives the dependencies the features that they have in that build.
     (cd "$work" && TIDEGATE_COMMIT=$release CARGO_TARGET_DIR=target CARGO_INCREMENTAL=0 cargo build --quiet --locked \
-        --no-default-features --bin tidegate --example demo)
+        --no-default-features --bin tidegate --example loadgen)
     mv "$work/target/debug/tidegate" "$binary"
 fi
 printf '%s\n' "$binary"

@@ -2,7 +2,7 @@
 //!
 //! Reading order:
 //! - requests: `authorization`, `handlers`, `orders`, `reconnects`, `reloads`, `page`, and `members` for those of other members. Their
-//!   types are in [`crate::api`].
+//!   types are in [`tidegate_api`].
 //! - their data: `backend` is the interface, `instance` implements it, `walker` runs what visits all connections, `history` keeps the plots
 //! - the server: `server`, `connection`, `deadline`, and `eviction` with `connection_table` (which connection is closed when all are in
 //!   use)

@@ -1,6 +1,6 @@
 //! Several instances in one process, on a virtual clock. A seed replays exactly.
 //!
-//! `cluster`, `pool`, `closing`, `wills`, `running`, the registry of connections and the routes of the admin API run as they ship. Threads,
+//! Gossip, `pool`, `closing`, `wills`, `running`, the registry of connections and the routes of the admin API run as they ship. Threads,
 //! datagrams, probes and the sockets of holds are replaced at their seams. The workers' event loop and chitchat stay outside.
 //!
 //! Reading order: `threads` (time and its cost), `network`, `devices` and `brokers` (the surroundings), `worker` and `process` (an

@@ -162,7 +162,7 @@ impl Cleaner<'_> {
         self.names.replace(kind, text)
     }
 
-    /// Keeps source locations of this program and of libraries: `src/pool/actor.rs:12:5`, `tidegate::pool::actor`.
+    /// Keeps source locations of this program and of libraries: `src/app/mod.rs:12:5`, `tidegate::pool::actor`.
     fn code(&mut self, text: &str) -> String {
         const CRATES: [&str; 14] = [
             "tidegate",

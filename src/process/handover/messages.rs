@@ -85,7 +85,7 @@ pub(crate) struct InheritedState {
     /// The plots of the status page, as [`crate::admin::history::MetricHistory::export`] writes them.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) history: String,
-    /// The [`crate::relay::POSITION_LAYOUT`] of the connections to come; 0: they only move between packets and frames.
+    /// The [`tidegate_relay::relay::POSITION_LAYOUT`] of the connections to come; 0: they only move between packets and frames.
     pub(crate) position_layout: u32,
     pub(crate) passes_wills: bool,
     /// The old process serves the link for held wills.

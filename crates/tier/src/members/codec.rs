@@ -2,7 +2,7 @@
 //!
 //! A version byte, then bincode with varints, a size limit and no trailing bytes. Only authenticated bytes are decoded. There must never be
 //! a second version, because members of two releases count together during an upgrade. New data goes into a numbered section in `extra`,
-//! which other releases keep and pass on. `src/cluster/tests/released.rs` checks that.
+//! which other releases keep and pass on. `crates/gossip/src/tests/released.rs` checks that.
 //!
 //! Only complete updates contain endpoints. All others name the list by its hash and have one number per endpoint.
 

@@ -10,7 +10,7 @@ pub struct TlsFacts {
     pub version: &'static str,
     /// The OpenSSL name of the cipher suite, as in the example of the PROXY protocol specification.
     pub cipher: &'static str,
-    /// The key exchange group, named as in `tls::GROUPS` of the package `tidegate`. Empty for a resumed TLS 1.2 session, which has none.
+    /// The key exchange group, named as in `tidegate_tls::GROUPS`. Empty for a resumed TLS 1.2 session, which has none.
     pub group: &'static str,
     /// The negotiated ALPN protocol.
     pub alpn: Option<Box<[u8]>>,
