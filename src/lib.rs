@@ -27,3 +27,5 @@ mod running;
 pub mod config;
 // Version and commit.
 mod release;
+
+pub use release::set_commit;

@@ -6,5 +6,6 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
-    tidegate::cli::main(tidegate_stamp::commit!())
+    tidegate::set_commit(tidegate_stamp::commit!());
+    tidegate::cli::main()
 }

@@ -7,7 +7,8 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// `main` passes it in, so that a new commit does not rebuild this library.
 static COMMIT: OnceLock<&'static str> = OnceLock::new();
 
-pub(crate) fn set_commit(commit: &'static str) {
+/// Names the commit that the program was built from. Call it before anything else.
+pub fn set_commit(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }
 

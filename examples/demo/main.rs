@@ -52,10 +52,11 @@ const CLIENTS: usize = 30;
 const BETWEEN_CLIENTS: Duration = Duration::from_millis(20);
 
 fn main() -> anyhow::Result<ExitCode> {
+    tidegate::set_commit(tidegate_stamp::commit!());
     let once = match std::env::args_os().nth(1) {
         None => false,
         Some(argument) if argument == "--once" => true,
-        Some(_) => return Ok(tidegate::cli::main(tidegate_stamp::commit!())),
+        Some(_) => return Ok(tidegate::cli::main()),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(run(once)).map(|()| ExitCode::SUCCESS)

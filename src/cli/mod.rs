@@ -210,9 +210,8 @@ impl From<anyhow::Error> for CliError {
     }
 }
 
-/// Runs the command line. `commit` is the one that the program was built from, or empty.
-pub fn main(commit: &'static str) -> ExitCode {
-    release::set_commit(commit);
+/// Runs the command line.
+pub fn main() -> ExitCode {
     let matches = help::grouped(Cli::command()).try_get_matches();
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,

@@ -685,10 +685,14 @@ fn bad_usage_exits_64_and_help_and_version_are_good() {
         assert_eq!(output.status.code(), Some(0), "{arguments:?}");
         assert!(!output.stdout.is_empty(), "{arguments:?}");
     }
-    let commit = match tidegate_stamp::commit!() {
-        "" => "unknown: built without git",
-        commit => commit,
+    // Not by the macro, or every commit would rebuild these tests.
+    let of_git = || {
+        let said =
+            Command::new("git").args(["rev-parse", "--show-prefix", "HEAD"]).output().ok()?;
+        Some(String::from_utf8(said.stdout).ok()?.strip_prefix('\n')?.get(..12)?.to_owned())
     };
+    let given = std::env::var("TIDEGATE_COMMIT").ok().filter(|given| !given.is_empty());
+    let commit = given.or_else(of_git).unwrap_or_else(|| "unknown: built without git".to_owned());
     let version = env!("CARGO_PKG_VERSION");
     let version = format!("tidegate {version} (commit {commit})\n");
     check_binary(&["version"], 0, &version, "");

@@ -3,12 +3,16 @@
 //! This is a macro, so that a new commit only rebuilds the file that calls it. A build script would rebuild its whole package.
 
 use proc_macro::TokenStream;
+use std::path::Path;
 use std::process::Command;
 
 /// Digits of a commit's hash: enough for ever.
 const DIGITS: usize = 12;
 
-/// The commit as a `&'static str`: `TIDEGATE_COMMIT`, or what git says of the calling package. It is empty in a source archive, which has
+/// The root of the checkout.
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+
+/// The commit as a `&'static str`: `TIDEGATE_COMMIT`, or what git says of this checkout. It is empty in a source archive, which has
 /// neither.
 ///
 /// # Panics
@@ -37,17 +41,12 @@ fn of_git() -> Option<(String, Option<String>)> {
     }
     // It gets a line with each commit and each checkout.
     let log = git(&["rev-parse", "--git-path", "logs/HEAD"])?;
-    let log = std::path::Path::new(&package_folder()?).join(log.trim_end());
+    let log = Path::new(ROOT).join(log.trim_end());
     let log = log.to_str().filter(|_| log.exists()).map(str::to_owned);
     Some((commit.get(..DIGITS)?.to_owned(), log))
 }
 
-fn package_folder() -> Option<String> {
-    std::env::var("CARGO_MANIFEST_DIR").ok()
-}
-
 fn git(arguments: &[&str]) -> Option<String> {
-    let output =
-        Command::new("git").args(arguments).current_dir(package_folder()?).output().ok()?;
+    let output = Command::new("git").args(arguments).current_dir(ROOT).output().ok()?;
     output.status.success().then(|| String::from_utf8(output.stdout).ok())?
 }
