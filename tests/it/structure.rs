@@ -15,6 +15,22 @@ const SOURCES: [&str; 7] = [
     "crates/tls/src",
 ];
 
+/// The top modules of the crates that have layers of their own, from the top down. A module imports only those on lower lines.
+const LAYERS: [&[&str]; 12] = [
+    &["cli"],
+    &["app"],
+    &["process"],
+    &["admin"],
+    &["closing", "name_server"],
+    &["running"],
+    &["config"],
+    &["release"],
+    &["listener"],
+    &["relay"],
+    &["wills", "reactor"],
+    &["pool", "discovery", "health"],
+];
+
 /// Parts of a folder that import each other, because together they implement one type or one parser. No other cycle is allowed, and these
 /// may only shrink.
 const CYCLES: [(&str, &[&str]); 10] = [
@@ -172,6 +188,25 @@ fn the_parts_of_a_folder_import_in_one_direction() {
         }
     }
     assert!(wrong.is_empty(), "these imports form cycles: {wrong:#?}");
+}
+
+#[test]
+fn the_top_modules_of_a_crate_import_what_is_below_them() {
+    let layer = |part: &ItemPath| {
+        let found = LAYERS.iter().position(|line| line.contains(&part[1].as_str()));
+        found.unwrap_or_else(|| panic!("{part:?} is in no layer"))
+    };
+    let mut parts = imports_between_parts();
+    parts.retain(|part, _| {
+        part.len() == 2
+            && ["src", "crates/brokers/src", "crates/relay/src"].contains(&part[0].as_str())
+    });
+    assert!(parts.len() > 5, "{parts:?}");
+    for (part, imported) in &parts {
+        for other in imported {
+            assert!(layer(other) > layer(part), "{part:?} imports {other:?}");
+        }
+    }
 }
 
 #[test]

@@ -174,3 +174,11 @@ fn the_published_schema_is_that_of_the_views() {
         "docs/api.schema.json is outdated; run UPDATE=1 cargo test -p tidegate-api schema"
     );
 }
+
+#[test]
+fn the_schema_of_an_event_has_all_its_fields() {
+    let event = json!(tidegate_runtime::log::journal::Event::default());
+    let schema = json!(schemars::schema_for!(EventFields));
+    let names = |object: &Value| object.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    assert_eq!(names(&event), names(&schema["properties"]));
+}
