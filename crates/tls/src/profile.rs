@@ -110,12 +110,14 @@ impl<'a> Profile<'a> {
     fn add(&mut self, id: &[u8], is_critical: bool, value: &'a [u8]) -> Option<()> {
         match id {
             BASIC_CONSTRAINTS => {
-                let parts = der::values(der::tagged(SEQUENCE, value)?)?;
-                let part = |tag| parts.iter().find_map(|part| der::tagged(tag, part));
-                if let Some(length) = part(INTEGER) {
-                    self.path_length = Some(unsigned(length)?);
+                let (is_ca, length) = match der::tagged(SEQUENCE, value)? {
+                    [BOOLEAN, 1, is_ca, length @ ..] => (*is_ca != 0, length),
+                    length => (false, length),
+                };
+                if !length.is_empty() {
+                    self.path_length = Some(unsigned(der::strict(INTEGER, length)?)?);
                 }
-                set_once(&mut self.is_ca, part(BOOLEAN).is_some_and(|is_ca| is_ca != [0]))
+                set_once(&mut self.is_ca, is_ca)
             }
             KEY_USAGE => set_once(&mut self.key_usage, first_bits(value)?),
             NETSCAPE_TYPE => set_once(&mut self.netscape_type, first_bits(value)?),

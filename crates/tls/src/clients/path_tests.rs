@@ -93,6 +93,24 @@ fn a_listed_device_gets_in_and_signs_for_nobody() {
 }
 
 #[test]
+fn malformed_basic_constraints_make_no_ca() {
+    fn with(own: &mut CertificateParams, value: &[u8]) {
+        own.custom_extensions
+            .push(CustomExtension::from_oid_content(&[2, 5, 29, 19], value.to_vec()));
+    }
+    let forms: [(Change, &str); 4] = [
+        (|own| with(own, b"\x30\x06\x01\x01\xff\x02\x01\x01"), ""),
+        (|own| with(own, b"\x30\x06\x01\x01\xff\x06\x01\x01"), "Malformed"),
+        (|own| with(own, b"\x30\x06\x02\x01\x01\x01\x01\xff"), "Malformed"),
+        (|own| with(own, b"\x30\x06\x01\x01\xff\x02\x01\xff"), "Malformed"),
+    ];
+    for (form, expected) in forms {
+        let root = Holder::new("root", IsCa::NoCa, None, form);
+        check(&[&root], &[&Holder::device("meter", Some(&root), as_is)], expected);
+    }
+}
+
+#[test]
 fn version_1_signs_only_as_a_root() {
     let root = Holder::ca("root", None, as_is).into_version_1(None);
     let device = Holder::device("meter-7", Some(&root), as_is).into_version_1(Some(&root));
