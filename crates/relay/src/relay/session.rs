@@ -183,10 +183,11 @@ async fn set_up<P: Admission>(
             },
             Err(refusal) => refusal,
         };
-    let is_connected = end.reason != CloseReason::ClientGone;
+    // Clients that are refused for memory have no reply to read, and would keep that memory until they close.
+    let may_read = !matches!(end.reason, CloseReason::ClientGone | CloseReason::MemoryLimit);
     client.stream.set_close_reason(end.reason);
     guard.end_with(end);
-    if is_connected {
+    if may_read {
         reject::close_gracefully(client.stream, &reply, &guard.connection.waker).await;
     } else if client.stream.has_close_message() {
         // The client has closed, but may wait for our `close_notify` (RFC 8446 §6.1).
