@@ -12,7 +12,7 @@ use tidegate_wire::network::Network;
 
 const RETENTION: Duration = Duration::from_secs(600);
 
-/// Rows of eight sources: 768 KiB.
+/// Rows of eight sources: 768 KiB at most.
 const ROWS: usize = 2048;
 
 /// A household has a whole IPv6 /64.
@@ -204,13 +204,12 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_evicts_no_record_and_takes_no_more_memory() {
+    fn a_flood_evicts_no_record_and_takes_bounded_memory() {
         let start = Instant::now();
         let mut refused = RefusalTable::new(7, start);
-        let memory = refused.sources.bytes();
-        assert!(memory <= 768 * 1024, "{memory}");
         let client = address(0x0a00_0001);
         refused.record(client, CloseReason::AddressLimit, "mqtt", start);
+        assert!(refused.sources.bytes() < 1024, "the first refusal costs little");
         let mut rng = fastrand::Rng::with_seed(1);
         for step in 0..1_000_000 {
             let now = start + Duration::from_micros(step * 500);
@@ -219,6 +218,6 @@ mod tests {
         }
         let now = start + Duration::from_secs(599);
         assert_eq!(find(&refused, "10.0.0.1", now).len(), 1);
-        assert_eq!(refused.sources.bytes(), memory);
+        assert!(refused.sources.bytes() <= 768 * 1024);
     }
 }

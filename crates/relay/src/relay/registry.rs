@@ -37,10 +37,10 @@ pub struct ConnectionRegistry {
     supports_positions: AtomicBool,
     reactor: Arc<Reactor>,
     buffers: Arc<BufferBudget>,
-    /// Clients that this worker refused; created with the first one.
-    refused: Mutex<Option<RefusalTable>>,
-    /// The clients that connected most often; created with the first connection that ended.
-    busiest: Mutex<Option<BusiestClients>>,
+    /// Clients that this worker refused.
+    refused: Mutex<RefusalTable>,
+    /// The clients that connected most often. It exists from the start: the first connection may end because memory is short.
+    busiest: Mutex<BusiestClients>,
 }
 
 /// Locked when a connection changes state, and to list or close connections. Valid after every statement: a panic in a connection must not
@@ -101,8 +101,8 @@ impl ConnectionRegistry {
             supports_positions: AtomicBool::new(false),
             reactor: Arc::new(Reactor::new()?),
             buffers,
-            refused: Mutex::default(),
-            busiest: Mutex::default(),
+            refused: Mutex::new(RefusalTable::new(fastrand::u64(..), Instant::now().into_std())),
+            busiest: Mutex::new(BusiestClients::new(fastrand::u64(..), Instant::now().into_std())),
         })
     }
 
@@ -136,19 +136,13 @@ impl ConnectionRegistry {
     /// Records a client that was refused, if the reason is of interest to operators.
     pub(super) fn record_refusal(&self, client: IpAddr, reason: CloseReason, listener: &str) {
         if RefusalTable::is_refusal(reason) {
-            let now = Instant::now().into_std();
-            let mut refused = self.refused.lock();
-            let refused = refused.get_or_insert_with(|| RefusalTable::new(fastrand::u64(..), now));
-            refused.record(client, reason, listener, now);
+            self.refused.lock().record(client, reason, listener, Instant::now().into_std());
         }
     }
 
     /// Counts a connection that has ended, for [`Self::connect_stats`].
     pub(super) fn record_ended(&self, ended: EndedConnection<'_>, now: std::time::Instant) {
-        let mut busiest = self.busiest.lock();
-        busiest
-            .get_or_insert_with(|| BusiestClients::new(fastrand::u64(..), now))
-            .record(ended, now);
+        self.busiest.lock().record(ended, now);
     }
 
     /// Records a client that was refused at accept, of which only the address is known.
@@ -163,10 +157,7 @@ impl ConnectionRegistry {
         let now = Instant::now().into_std();
         let mut stats = Vec::new();
         for piece in 0..busiest::PIECES {
-            match &*self.busiest.lock() {
-                Some(busiest) => stats.extend(busiest.stats(piece, now, connects_min)),
-                None => break,
-            }
+            stats.extend(self.busiest.lock().stats(piece, now, connects_min));
             give_way();
         }
         stats
@@ -174,10 +165,7 @@ impl ConnectionRegistry {
 
     /// Clients of a network that were refused lately.
     pub fn refused(&self, network: Network) -> Vec<RefusalSummary> {
-        let refused = self.refused.lock();
-        let now = Instant::now().into_std();
-        let refused = refused.iter().flat_map(|refused| refused.in_network(network, now));
-        refused.collect()
+        self.refused.lock().in_network(network, Instant::now().into_std()).collect()
     }
 
     /// Calls `visitor` for one batch of connections from index `from` on, until it returns `false`. Returns the index to continue from, or

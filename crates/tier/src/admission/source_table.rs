@@ -1,4 +1,6 @@
 //! A table of fixed size with eight slots per row. Each slot is held for a time, so that a flood of new sources displaces none.
+//!
+//! A row gets its memory with its first source. The first refusal may be one for lack of memory, and must not cost the whole table.
 
 const SLOTS_PER_ROW: usize = 8;
 
@@ -15,27 +17,29 @@ pub struct SourceSlot<T> {
 
 /// Slots by key. The key determines the row.
 #[derive(Clone, Debug)]
-pub struct SourceTable<T>(Box<[[SourceSlot<T>; SLOTS_PER_ROW]]>);
+pub struct SourceTable<T>(Box<[Option<Box<Row<T>>>]>);
+
+type Row<T> = [SourceSlot<T>; SLOTS_PER_ROW];
 
 impl<T: Copy + Default> SourceTable<T> {
     /// An empty table.
     pub fn new(rows: usize) -> Self {
-        Self(vec![[SourceSlot::default(); SLOTS_PER_ROW]; rows].into_boxed_slice())
+        Self(vec![None; rows].into_boxed_slice())
     }
 
-    fn row(&mut self, key: u64) -> &mut [SourceSlot<T>; SLOTS_PER_ROW] {
+    fn row(&mut self, key: u64) -> &mut Option<Box<Row<T>>> {
         let row = key % self.0.len() as u64;
         &mut self.0[usize::try_from(row).unwrap_or(0)]
     }
 
     /// The slot of a key, if it has one.
     pub fn get(&mut self, key: u64) -> Option<&mut SourceSlot<T>> {
-        self.row(key).iter_mut().find(|slot| slot.key == key)
+        self.row(key).as_mut()?.iter_mut().find(|slot| slot.key == key)
     }
 
     /// The slot of a key: its own, or the one in its row that expires first, if that is not held beyond `by_ms`.
     pub fn take(&mut self, key: u64, by_ms: u64) -> Option<&mut SourceSlot<T>> {
-        let row = self.row(key);
+        let row = self.row(key).get_or_insert_default();
         if let Some(own) = row.iter().position(|slot| slot.key == key) {
             return Some(&mut row[own]);
         }
@@ -47,9 +51,9 @@ impl<T: Copy + Default> SourceTable<T> {
         Some(slot)
     }
 
-    /// All slots, including empty ones.
+    /// All slots that are in use, and some empty ones.
     pub fn slots(&self) -> impl Iterator<Item = &SourceSlot<T>> {
-        self.0.iter().flatten()
+        self.0.iter().flatten().flat_map(|row| row.iter())
     }
 
     /// Removes a key.
@@ -59,8 +63,8 @@ impl<T: Copy + Default> SourceTable<T> {
         }
     }
 
-    /// Size in bytes.
+    /// The present size of its rows.
     pub fn bytes(&self) -> usize {
-        size_of_val(&*self.0)
+        self.0.iter().flatten().count() * size_of::<Row<T>>()
     }
 }

@@ -75,10 +75,9 @@ impl Fixture {
 
 /// 50 abusive sources and 200 clients with occasional errors, during a flood of 20 000 new addresses per second.
 #[test]
-fn a_flood_hides_no_abuser_takes_no_memory_and_bans_no_good_client() {
+fn a_flood_hides_no_abuser_takes_bounded_memory_and_bans_no_good_client() {
     for (seed, pace_ms, all_banned_by_s) in [(1, 1000, 75), (2, 300, 20), (3, 3000, 270)] {
         let mut fixture = Fixture::new(settings());
-        let memory = fixture.memory();
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut banned = BTreeMap::new();
         let mut ms = 0;
@@ -105,7 +104,7 @@ fn a_flood_hides_no_abuser_takes_no_memory_and_bans_no_good_client() {
             }
             assert!(ms < all_banned_by_s * 1000, "{seed}: {banned:?}");
         }
-        assert_eq!(fixture.memory(), memory);
+        let memory = fixture.memory();
         assert!(memory <= 768 * 1024, "{memory}");
     }
 }
