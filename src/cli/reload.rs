@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tidegate_api::views::{MemberView, ReloadView};
 use tidegate_runtime::error_chain::Chain;
 use tidegate_tier::members::view::{MemberState, is_old_process};
+use tidegate_tier::sort::SharedSort as _;
 
 /// How to reload.
 #[derive(Debug, Args)]
@@ -103,7 +104,7 @@ fn reload_all(
     members.retain(|member| !is_excused(member) && !is_old_process(&member.id));
     let changes = if is_check { Vec::new() } else { client.reload(true)?.view()?.changes };
     let is_last = changes.iter().any(|change| change.key.starts_with("admin."));
-    members.sort_by_key(|member| (member.is_self == is_last, member.id.clone()));
+    members.order_by_key(|member| (member.is_self == is_last, member.id.clone()));
     let (mut reloads, mut has_stopped) = (Vec::new(), false);
     for member in &members {
         let reload = if has_stopped {

@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
+use tidegate_tier::sort::SharedSort as _;
 
 /// The state while one file is read.
 pub(super) struct ConfigContext<'a> {
@@ -234,9 +235,9 @@ impl<'a> ConfigContext<'a> {
             let mistake = self.diagnostic(Some(unknown.line), &unknown.path, message);
             diagnostics.mistakes.push(mistake);
         }
-        diagnostics.mistakes.sort_by_key(|mistake| mistake.line);
-        diagnostics.warnings.sort_by_key(|warning| warning.line);
-        diagnostics.notes.sort_by_key(|note| note.line);
+        diagnostics.mistakes.order_by_key(|mistake| mistake.line);
+        diagnostics.warnings.order_by_key(|warning| warning.line);
+        diagnostics.notes.order_by_key(|note| note.line);
         Findings {
             mistakes: diagnostics.mistakes,
             warnings: diagnostics.warnings,

@@ -6,6 +6,7 @@
 use super::table::{join, without_indexes};
 use std::collections::HashMap;
 use std::ops::Range;
+use tidegate_tier::sort::SharedSort as _;
 use toml::de::{DeTable, DeValue};
 
 /// How many keys of the same name are checked for one duplicate. The match is nearly always the nearest; a file with nothing
@@ -50,7 +51,7 @@ impl<'t> KeyIndex<'t> {
         let mut keys = HashMap::new();
         collect(tree, "", None, &mut keys);
         for keys in keys.values_mut() {
-            keys.sort_by_key(|key: &KeyEntry| key.occurrence.offset);
+            keys.order_by_key(|key: &KeyEntry| key.occurrence.offset);
         }
         Self { text, headers, header_offsets, keys }
     }

@@ -5,6 +5,7 @@ use super::members::MemberResponse;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::cmp::Reverse;
+use tidegate_tier::sort::SharedSort as _;
 
 /// The connections of one client id, user name or address in the last ten minutes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ pub struct BusiestView {
 /// ones, and by bytes.
 pub fn busiest(all: impl IntoIterator<Item = BusiestView>, limit: usize) -> Vec<BusiestView> {
     let mut all: Vec<_> = all.into_iter().collect();
-    all.sort_by(|a, b| (&a.kind, &a.name, a.last_ago_s).cmp(&(&b.kind, &b.name, b.last_ago_s)));
+    all.order_by(|a, b| (&a.kind, &a.name, a.last_ago_s).cmp(&(&b.kind, &b.name, b.last_ago_s)));
     all.dedup_by(|other, first| {
         let is_same = (&other.kind, &other.name) == (&first.kind, &first.name);
         if is_same {
@@ -59,14 +60,14 @@ pub fn busiest(all: impl IntoIterator<Item = BusiestView>, limit: usize) -> Vec<
     let mut best_ranks = vec![usize::MAX; all.len()];
     for order in orders {
         let mut ranks: Vec<_> = (0..all.len()).collect();
-        ranks.sort_by_key(|index| Reverse(order(&all[*index])));
+        ranks.order_by_key(|index| Reverse(order(&all[*index])));
         for (rank, index) in ranks.into_iter().enumerate() {
             best_ranks[index] = best_ranks[index].min(rank);
         }
     }
     let mut best_ranks = best_ranks.into_iter();
     all.retain(|_| best_ranks.next().is_some_and(|rank| rank < limit));
-    all.sort_by_key(|one| Reverse(one.connects));
+    all.order_by_key(|one| Reverse(one.connects));
     all
 }
 

@@ -14,6 +14,7 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 use tidegate_runtime::units::parse_duration;
+use tidegate_tier::sort::SharedSort as _;
 
 /// The valid query keys, for error messages.
 pub const QUERY: &str = "?tier&endpoint=&address=&user=&cn=&listener=&pool=&idle_over=&sort=bytes|age|rate|connects&limit=&cursor=";
@@ -269,19 +270,19 @@ pub fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> 
         }
     }
     if let Some(refused) = own["refused"].as_array_mut() {
-        refused.sort_by_key(|refusal| refusal["last_ago_s"].as_u64());
+        refused.order_by_key(|refusal| refusal["last_ago_s"].as_u64());
     }
     if let Some(all) = own["clients"].as_array_mut() {
         let number = |client: &Value, key: &str| client[key].as_u64().unwrap_or(0);
         match query.sort {
             ClientSort::None | ClientSort::Connects => {
-                all.sort_by_key(|client| client["ended"]["ago_s"].as_u64());
+                all.order_by_key(|client| client["ended"]["ago_s"].as_u64());
             }
-            ClientSort::Bytes => all.sort_by_key(|client| {
+            ClientSort::Bytes => all.order_by_key(|client| {
                 Reverse(number(client, "from_client_bytes") + number(client, "to_client_bytes"))
             }),
-            ClientSort::Age => all.sort_by_key(|client| Reverse(number(client, "age_s"))),
-            ClientSort::Rate => all.sort_by_key(|client| Reverse(number(client, "bytes_per_s"))),
+            ClientSort::Age => all.order_by_key(|client| Reverse(number(client, "age_s"))),
+            ClientSort::Rate => all.order_by_key(|client| Reverse(number(client, "bytes_per_s"))),
         }
         has_more |= all.len() > query.limit;
         all.truncate(query.limit);

@@ -6,6 +6,7 @@ use super::url::parse_query;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_runtime::log::journal::Event;
+use tidegate_tier::sort::SharedSort as _;
 
 /// `GET /api/v1/events`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +100,7 @@ pub fn merge_events(mut own: Value, others: &[MemberResponse], limit: usize) -> 
         }
     }
     if let Some(all) = own["events"].as_array_mut() {
-        all.sort_by_key(|event| event["at_ms"].as_u64());
+        all.order_by_key(|event| event["at_ms"].as_u64());
         all.drain(..all.len().saturating_sub(limit));
     }
     own["members"] = json!(members);

@@ -21,5 +21,6 @@ pub mod name;
 pub mod orders;
 pub mod problems;
 pub mod rules;
+pub mod sort;
 pub mod storm;
 pub mod wills;

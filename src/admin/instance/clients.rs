@@ -22,6 +22,7 @@ use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::problems::facts::NAMES_MAX;
 use tidegate_tier::problems::shortened;
+use tidegate_tier::sort::SharedSort as _;
 use tidegate_wire::network::Network;
 use tokio::time::Instant;
 
@@ -127,7 +128,7 @@ impl LiveClients {
             }
         }
         let mut refused: Vec<_> = sources.into_values().collect();
-        refused.sort_by_key(|refusal| refusal.last);
+        refused.order_by_key(|refusal| refusal.last);
         refused.truncate(REFUSED_MAX);
         let view = |refusal: RefusalSummary| RefusalView {
             instance: self.instance.clone(),

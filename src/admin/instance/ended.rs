@@ -15,6 +15,7 @@ use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::health::service::REFUSED_MAX;
 use tidegate_tier::problems::facts::{NAMES_MAX, RECENT, RefusedLogin};
 use tidegate_tier::problems::shortened;
+use tidegate_tier::sort::SharedSort as _;
 
 /// How far back a client's first refusal is looked for.
 const REFUSED_SINCE_MAX: Duration = Duration::from_secs(120);
@@ -80,7 +81,7 @@ impl RecentEnds {
                 ago < span
             });
         }
-        ends.sort_by_key(|end| Reverse(end.ago));
+        ends.order_by_key(|end| Reverse(end.ago));
         Self::of(ends)
     }
 
@@ -108,9 +109,9 @@ impl RecentEnds {
         let mut refused: Vec<_> = refused.into_values().collect();
         refused.retain(|(.., login)| u128::from(login.ago_ms) < RECENT.as_millis());
         // Many retired devices must not displace the evidence of an outage.
-        refused.sort_by_key(|(.., login)| (!login.was_served, login.ago_ms));
+        refused.order_by_key(|(.., login)| (!login.was_served, login.ago_ms));
         refused.truncate(NAMES_MAX);
-        refused.sort_by_key(|(.., login)| login.ago_ms);
+        refused.order_by_key(|(.., login)| login.ago_ms);
         Self { refused, dropped, refusals }
     }
 
@@ -156,7 +157,7 @@ impl RecentEnds {
     /// The most frequent first.
     pub(super) fn dropped(self) -> Vec<(String, u64)> {
         let mut dropped = Vec::from_iter(self.dropped);
-        dropped.sort_by_key(|(_, count)| Reverse(*count));
+        dropped.order_by_key(|(_, count)| Reverse(*count));
         dropped.truncate(NAMES_MAX);
         dropped
     }

@@ -19,6 +19,7 @@ use tidegate_tier::problems::facts::{
     NAMES_MAX, PoolCondition, RECENT, RefusalCount, RefusalOrigin, TierCondition,
 };
 use tidegate_tier::problems::{Problem, ProblemCause, Severity, shortened};
+use tidegate_tier::sort::SharedSort as _;
 
 /// A broker that stays silent for so long fails its clients, and is not merely slow. One unanswered login is over sooner.
 const HANGS_AFTER_S: u64 = 15;
@@ -139,7 +140,7 @@ impl InstanceBackend {
         let mut sources =
             if reasons.is_empty() { Vec::new() } else { self.clients.busiest(usize::MAX, 1) };
         sources.retain(|one| one.kind == "address" && one.last_ago_s < RECENT.as_secs());
-        sources.sort_by_key(|one| std::cmp::Reverse(one.refused));
+        sources.order_by_key(|one| std::cmp::Reverse(one.refused));
         let count = |reason: CloseReason| {
             let sources =
                 sources.iter().filter(|one| one.last_refusal.as_deref() == Some(reason.label()));

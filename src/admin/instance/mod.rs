@@ -49,6 +49,7 @@ use tidegate_tier::members::view::{ClusterView, MemberState};
 use tidegate_tier::orders::resolve::{Decision, OrderRequest};
 use tidegate_tier::orders::{EndpointOrder, EndpointOverride};
 use tidegate_tier::problems::facts::MemberFacts;
+use tidegate_tier::sort::SharedSort as _;
 use tidegate_wire::network::Network;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -204,7 +205,7 @@ impl AdminBackend for InstanceBackend {
         let others = view.iter().flat_map(|view| &view.members);
         let others = others.map(|member| member_view(member, &attendance, now));
         let mut members: Vec<_> = std::iter::once(own).chain(others).collect();
-        members.sort_by(|a, b| a.id.cmp(&b.id));
+        members.order_by(|a, b| a.id.cmp(&b.id));
         let awaited = attendance.awaited().map(|address| address.to_string()).collect();
         MembersView { members, missing: missing_views(&attendance, now), awaited }
     }
@@ -232,7 +233,7 @@ impl AdminBackend for InstanceBackend {
                 })
             })
             .collect();
-        views.sort_by(|a, b| a.name.cmp(&b.name));
+        views.order_by(|a, b| a.name.cmp(&b.name));
         views
     }
 

@@ -8,6 +8,7 @@ use tidegate_api::name::{
 use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::name::answer::{NameEntry, Standing};
 use tidegate_tier::problems::{Problem, ProblemCause, Severity};
+use tidegate_tier::sort::SharedSort as _;
 
 impl InstanceBackend {
     pub(super) fn name_view(&self) -> NameView {
@@ -83,7 +84,7 @@ impl InstanceBackend {
             self.closer.level_instances(&plan, query.rate);
         }
         members.push(InstanceLoadView { started, ..own });
-        members.sort_by(|a, b| a.member.cmp(&b.member));
+        members.order_by(|a, b| a.member.cmp(&b.member));
         let closes = plan.loads.closes(!plan.cache_time.is_zero());
         Ok(InstanceLevelView { connections, closes, wait_s: plan.cache_time.as_secs(), members })
     }

@@ -9,6 +9,7 @@ use tidegate_api::events::{EventView, EventsView};
 use tidegate_api::members::AnsweredView;
 use tidegate_api::orders::{KickView, MemberCountView};
 use tidegate_runtime::close_reason::CloseReason;
+use tidegate_tier::sort::SharedSort as _;
 use tidegate_wire::mqtt::code_description;
 use time::OffsetDateTime;
 
@@ -303,7 +304,7 @@ pub(crate) fn clock(unix_ms: u64) -> String {
 /// Members that did not reply, or whose response was cut.
 pub(crate) fn member_notes(members: &[AnsweredView]) -> String {
     let mut members = Vec::from_iter(members);
-    members.sort_by_key(|member| by_address(&member.member));
+    members.order_by_key(|member| by_address(&member.member));
     let mut out = String::new();
     for member in members {
         let name = plain(&member.member);

@@ -15,6 +15,7 @@ use tidegate_api::views::{
     DiscoveryView, DrainsView, EndpointView, MembersView, PoolView, ReadinessView, ReloadView,
     StatusView,
 };
+use tidegate_tier::sort::SharedSort as _;
 
 /// What the whole tier knows about pools. Empty for an instance of the first release.
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ pub(crate) fn pools_table(
 ) -> String {
     let style = style.into();
     let mut pools = Vec::from_iter(pools);
-    pools.sort_by_key(|pool| &pool.name);
+    pools.order_by_key(|pool| &pool.name);
     let mut out = String::new();
     for pool in pools {
         if !out.is_empty() {
@@ -63,7 +64,7 @@ pub(crate) fn pools_table(
 
 fn endpoints_table(pool: &PoolView, history: &HistoryView, style: TableStyle) -> String {
     let mut endpoints = Vec::from_iter(&pool.endpoints);
-    endpoints.sort_by_key(|endpoint| by_address(&endpoint.address));
+    endpoints.order_by_key(|endpoint| by_address(&endpoint.address));
     let recent = |one: &EndpointView| history.endpoint(&pool.name, &one.address.to_string());
     let has_names = style.width == Width::Wide || endpoints.iter().any(|one| !one.name.is_empty());
     let mut table = Columns::new(endpoints, style)
@@ -107,7 +108,7 @@ pub(crate) fn members_table(response: &MembersView, style: impl Into<TableStyle>
     let is_wide = style.width == Width::Wide;
     let rows = response.rows();
     let mut members = Vec::from_iter(&rows);
-    members.sort_by_key(|member| plain(&member.id));
+    members.order_by_key(|member| plain(&member.id));
     let reported = members.iter().map(|member| &member.listeners_fingerprint);
     let reported: BTreeSet<_> = reported.filter(|reported| !reported.is_empty()).collect();
     let shown = if is_wide { usize::MAX } else { FINGERPRINT_SHOWN };
@@ -138,7 +139,7 @@ pub(crate) fn drains_table(response: &DrainsView) -> String {
     if drains.is_empty() {
         return "no drains, and no weights or limits by operators\n".to_owned();
     }
-    drains.sort_by_key(|drain| (&drain.pool, by_address(&drain.endpoint)));
+    drains.order_by_key(|drain| (&drain.pool, by_address(&drain.endpoint)));
     Columns::new(drains, Width::Narrow)
         .column("POOL", |one| plain(&one.pool))
         .column("BROKER", |one| {

@@ -14,6 +14,7 @@ use tidegate_api::problems::{ProblemView, Severity};
 use tidegate_runtime::clock::wall_ms;
 use tidegate_runtime::log::journal::Event;
 use tidegate_tier::members::view::MemberState;
+use tidegate_tier::sort::SharedSort as _;
 
 /// Problems that stand above the tables.
 pub(super) const PROBLEMS_SHOWN: usize = 3;
@@ -149,7 +150,7 @@ fn brokers(responses: &TopResponses) -> TopTable {
     let mut all: Vec<_> = (pools.iter())
         .flat_map(|pool| pool.endpoints.iter().map(move |endpoint| (&pool.name, endpoint)))
         .collect();
-    all.sort_by_key(|(_, endpoint)| match tone(&endpoint.state) {
+    all.order_by_key(|(_, endpoint)| match tone(&endpoint.state) {
         Tone::Bad => 0,
         Tone::Warning => 1,
         _ => 2,

@@ -5,6 +5,7 @@ use crate::cli::output::plain;
 use ratatui::text::Span;
 use std::cmp::Ordering;
 use std::fmt::Display;
+use tidegate_tier::sort::SharedSort as _;
 
 /// Longer texts are cut here already: a client id may have 64 KB.
 const CHARS_MAX: usize = 400;
@@ -153,7 +154,7 @@ impl TopTable {
     pub(super) fn sort(&mut self, name: &str) {
         let mut columns = self.columns.iter();
         if let Some(index) = columns.position(|column| column.title() == name) {
-            self.rows.sort_by(|one, other| one[index].order(&other[index]));
+            self.rows.order_by(|one, other| one[index].order(&other[index]));
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use tidegate_tier::endpoint::{EndpointId, Target};
+use tidegate_tier::sort::SharedSort as _;
 
 /// Maximum number of endpoints from discovery; more are dropped with a warning. A longer list is a mistake or an attack, and all gossiped
 /// counts grow with it.
@@ -57,7 +58,7 @@ impl PublishedEndpoints {
     /// replacement.
     pub fn replace(&mut self, mut targets: Vec<Target>) -> Option<EndpointsChange> {
         // An endpoint named twice gets its best priority and, within it, its largest weight.
-        targets.sort_by(|a, b| {
+        targets.order_by(|a, b| {
             (a.id, a.priority, Reverse(a.weight), &a.name).cmp(&(
                 b.id,
                 b.priority,

@@ -14,6 +14,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tier::sort::SharedSort as _;
 use tidegate_wire::websocket;
 
 /// Totals of one listener over all workers.
@@ -121,7 +122,7 @@ impl ListenerMetrics {
     pub fn totals(&self) -> Vec<ListenerTotals> {
         let listeners = self.listeners.lock();
         let mut totals: Vec<ListenerTotals> = listeners.iter().map(Listener::total).collect();
-        totals.sort_by(|a, b| a.name.cmp(&b.name));
+        totals.order_by(|a, b| a.name.cmp(&b.name));
         totals
     }
 }

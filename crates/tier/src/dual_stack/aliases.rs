@@ -7,6 +7,7 @@ use crate::members::peer::{PoolFacts, ReportedHealth};
 use crate::members::view::ClusterView;
 use crate::orders::EndpointOrder;
 use crate::orders::book::OrdersView;
+use crate::sort::SharedSort as _;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,7 +60,7 @@ impl Aliases {
             }
         }
         if let Cow::Owned(folded) = &mut folded {
-            folded.of_endpoints.sort_by_key(|order| order.word.stamp_ms);
+            folded.of_endpoints.order_by_key(|order| order.word.stamp_ms);
         }
         folded
     }

@@ -6,6 +6,7 @@
 
 use crate::endpoint::EndpointId;
 use crate::members::counts::EndpointList;
+use crate::sort::SharedSort as _;
 use std::net::IpAddr;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -30,7 +31,7 @@ impl ProberSet {
         probers: u32,
     ) -> Self {
         let mut others: Vec<_> = others.into_iter().filter(|(id, _)| *id != own).collect();
-        others.sort_by(|a, b| a.0.cmp(&b.0));
+        others.order_by(|a, b| a.0.cmp(&b.0));
         others.dedup_by(|a, b| a.0 == b.0);
         let probers = usize::try_from(probers).unwrap_or(usize::MAX).max(1);
         Self { own, others, probers }

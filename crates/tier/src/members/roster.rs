@@ -4,6 +4,7 @@
 //! one, or that of a proxy. So an address also counts as present if any member answers a query there, or publishes it for the tier's name.
 
 use super::view::{ClusterView, Member, MemberState};
+use crate::sort::SharedSort as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -151,7 +152,7 @@ impl SeedRoster {
     pub fn take_queries(&mut self, count_max: usize, now: Instant) -> Vec<SocketAddr> {
         let mut due = Vec::from_iter(&mut self.seeds);
         due.retain(|(_, entry)| now >= entry.seen_at.max(entry.queried_at) + QUERY_INTERVAL);
-        due.sort_by_key(|(_, entry)| entry.queried_at);
+        due.order_by_key(|(_, entry)| entry.queried_at);
         due.truncate(count_max);
         for (_, entry) in &mut due {
             entry.queried_at = now;

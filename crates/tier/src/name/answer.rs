@@ -5,6 +5,7 @@
 use super::reach::is_unreachable;
 use super::report::{Arrivals, NameReport};
 use crate::members::view::MemberState;
+use crate::sort::SharedSort as _;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -113,7 +114,7 @@ impl NameAnswer {
     pub fn decide(zone: u32, ttl: Duration, members: &[NameMember]) -> Self {
         let mut entries: Vec<_> =
             members.iter().flat_map(|member| entries_of(member, zone, members)).collect();
-        entries.sort_by(|a, b| (&a.member, a.address).cmp(&(&b.member, b.address)));
+        entries.order_by(|a, b| (&a.member, a.address).cmp(&(&b.member, b.address)));
         let is_any_ready = entries.iter().any(|entry| {
             entry.address.is_some() && matches!(entry.fitness, Fitness::Serves | Fitness::Replies)
         });
@@ -229,7 +230,7 @@ fn fuller_members(family: &[&mut NameEntry], ttl: Duration) -> Vec<Arc<str>> {
     let mut listed: Vec<&NameEntry> =
         family.iter().filter(|entry| entry.is_listed).map(|entry| &**entry).collect();
     listed.dedup_by_key(|entry| &entry.member);
-    listed.sort_by_key(|entry| Reverse(entry.connections));
+    listed.order_by_key(|entry| Reverse(entry.connections));
     let mean = mean_connections(&listed);
     let arrivals: f64 = listed.iter().map(|entry| Arrivals::most_within(entry.arrivals, ttl)).sum();
     let is_fuller = |entry: &NameEntry, rest: &[&NameEntry]| {

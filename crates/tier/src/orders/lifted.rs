@@ -4,6 +4,7 @@
 //! Rejected: refusing every unknown order that is older than the dropped ones, which would lose those of a member that was cut off.
 
 use crate::orders::OrderContent;
+use crate::sort::SharedSort as _;
 use serde::{Deserialize, Serialize};
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -78,7 +79,7 @@ impl LiftedOrder {
 
 /// Sorts, merges duplicates, and applies the limit.
 fn normalize(all: &mut Vec<LiftedOrder>) {
-    all.sort_by_key(|order| order.key);
+    all.order_by_key(|order| order.key);
     all.dedup_by(|later, kept| {
         let is_same = later.key == kept.key;
         if is_same {
@@ -87,9 +88,9 @@ fn normalize(all: &mut Vec<LiftedOrder>) {
         is_same
     });
     if all.len() > LIFTED_MAX {
-        all.sort_by_key(|order| std::cmp::Reverse(order.forget_ms));
+        all.order_by_key(|order| std::cmp::Reverse(order.forget_ms));
         all.truncate(LIFTED_MAX);
-        all.sort_by_key(|order| order.key);
+        all.order_by_key(|order| order.key);
     }
 }
 

@@ -3,6 +3,7 @@
 use super::facts::{ClientCondition, MemberFacts, NAMES_MAX, RefusalCount, RefusalOrigin};
 use super::problem::{Problem, ProblemCause, Severity};
 use super::wording::{distinct, examples, sentence, why_command};
+use crate::sort::SharedSort as _;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -102,7 +103,7 @@ fn refusals(members: &[&MemberFacts], causes: &[Problem]) -> Vec<Problem> {
         })
     });
     let mut found: Vec<_> = found.collect();
-    found.sort_by_key(|(count, problem)| (problem.cause, problem.level, Reverse(*count)));
+    found.order_by_key(|(count, problem)| (problem.cause, problem.level, Reverse(*count)));
     found.dedup_by_key(|(_, problem)| problem.cause);
     found.into_iter().map(|(_, problem)| problem).collect()
 }

@@ -2,6 +2,7 @@
 
 use crate::endpoint::EndpointId;
 use crate::health::probe_sharing::endpoint_key;
+use crate::sort::SharedSort as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
@@ -52,7 +53,7 @@ impl ProbeRound {
         let connected: BTreeSet<_> = connected.into_iter().collect();
         // In the order of a hash, so that the brokers of one zone or rack are no neighbours.
         let mut ring: Vec<_> = connected.iter().copied().collect();
-        ring.sort_by_key(|broker| endpoint_key(*broker));
+        ring.order_by_key(|broker| endpoint_key(*broker));
         let mut routes = BTreeMap::new();
         for (position, from) in ring.iter().enumerate() {
             routes.insert(ProbeRoute::local(*from), false);
