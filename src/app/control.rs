@@ -1,39 +1,34 @@
-//! Builds the parts that the control thread runs or starts: pools, cluster, closer, admin API, reloads and upgrades.
+//! Starts the parts that the control thread runs: pools, cluster, closer, admin API, reloads and upgrades.
 
+use super::assembly::Assembly;
 use super::start::StartError;
 use crate::admin::AdminApi;
 use crate::admin::history::MetricHistory;
 use crate::admin::instance::InstanceBackend;
-use crate::admin::instance::clients::LiveClients;
 use crate::admin::members::serve_members;
-use crate::closing::Closer;
 use crate::config::Config;
 use crate::name_server::{NameServer, NameSocket, NameSources};
 use crate::process::admin_server::AdminServer;
 use crate::process::control_loop::{ChangeLoop, ControlLoop, Shutdown};
 use crate::process::handover::OldProcess;
-use crate::process::lifecycle::Lifecycle;
 use crate::process::listener_set::{ListenerSet, PreparedListeners};
 use crate::process::reload::{ReloadCounts, Reloader};
 use crate::process::signals::{ReceivedSignals, SignalHandlers};
 use crate::process::systemd::service::ReloadSocket;
 use crate::process::upgrade::migration::MigrationReceiver;
 use crate::process::upgrade::takeover;
-use crate::process::upgrade::upgrader::Upgrader;
 use crate::process::watch::certificates::CertificateWatch;
 use crate::process::watch::config_file;
 use crate::running::active_config::{ActiveConfig, ConfigDrift, ReloadRequest};
-use crate::running::bans::Bans;
-use crate::running::cluster_link::{self, ClusterLink};
+use crate::running::cluster_link::ClusterLink;
 use crate::running::limits::ResourceLimits;
 use crate::running::orders::file::{OrderFile, StoreErrorCollector};
 use crate::running::own_sockets::OwnSockets;
 use crate::running::phase::InstancePhase;
-use crate::running::pool_set::{PoolSet, Pools};
+use crate::running::pool_set::PoolSet;
 use crate::running::pools::PoolDependencies;
 use crate::running::tier::Tier;
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
 use std::io;
 use std::net::{TcpListener, UdpSocket};
 use std::path::PathBuf;
@@ -135,26 +130,27 @@ impl Control {
     async fn build(mut self) -> Result<ControlLoop, StartError> {
         let (path, digest) = self.file.clone().unzip();
         let active = watch::Sender::new(ActiveConfig::new(&self.config, digest));
-        let pool_deps = self.pool_dependencies(&active);
-        let (tasks, cluster_tasks) = (pool_deps.tasks.clone(), Tasks::default());
+        let assembly = self.assembly(&active);
+        let (tasks, cluster_tasks) = (assembly.pool_deps.tasks.clone(), Tasks::default());
         let signals = ReceivedSignals::start(self.handlers.take(), &tasks);
         let takes_over = self.old_process.is_some();
         let (joined, names) = tokio::select! {
             biased;
             // A process that took over only to drain would leave no instance.
             () = signals.stops(1), if takes_over => return Err(StartError::Stopped),
-            joined = self.join(&pool_deps, &cluster_tasks) => joined?,
+            joined = self.join(&assembly, &cluster_tasks) => joined?,
         };
-        let (pools, tier) = (joined.link.pools.clone(), joined.tier.clone());
+        let Joined { link, tier, store_error } = joined;
+        let pools = assembly.pools.clone();
         let closer_thread =
             TaskThread::start("tidegate-closer", &tasks).map_err(StartError::Thread)?;
-        let closer = self.start_closer(&pools, &pool_deps, &closer_thread.tasks);
+        let closer = assembly.start_closer(&closer_thread.tasks);
         let (reloads, requests) = mpsc::channel(RELOADS_MAX);
         let channels =
             ConfigChannels { active, drift: ConfigDrift::register(&self.metrics), reloads };
         self.start_watches(&pools, &channels, &tasks);
-        let api = self.backend(&joined, &channels, &closer).map_err(StartError::Thread)?;
-        let lifecycle = self.lifecycle(&tier, &channels, &closer);
+        let api = self.start_api(assembly.backend(&tier, &closer), store_error, &channels)?;
+        let lifecycle = assembly.lifecycle(&tier, &closer);
         let migration_receiver = |listeners: &ListenerSet| MigrationReceiver {
             adopter: listeners.adopter(),
             pools: pools.clone(),
@@ -162,7 +158,7 @@ impl Control {
             phase: lifecycle.phase.subscribe(),
             stop: self.stop.clone(),
         };
-        let mut upgrader = self.upgrader(joined, closer, &pool_deps);
+        let mut upgrader = assembly.upgrader(link, &tier, closer);
         let mut listeners = self.listeners;
         listeners.commit(self.prepared, &self.config, &pools);
         if let Some(cluster) = tier.cluster() {
@@ -184,7 +180,7 @@ impl Control {
             drift: channels.drift,
             limits: self.limits,
             pools,
-            pool_deps,
+            pool_deps: assembly.pool_deps,
             tier,
             names,
             certificates: CertificateWatch::new(),
@@ -203,20 +199,14 @@ impl Control {
     /// Starts the pools, restores operators' orders and joins the cluster. When this returns, the old process has stopped accepting.
     async fn join(
         &mut self,
-        pool_deps: &PoolDependencies,
+        assembly: &Assembly,
         tasks: &Tasks,
     ) -> Result<(Joined, NameServer), StartError> {
-        let (config, wills) = (&self.config, &self.listeners.wills);
-        let pools = PoolSet::default();
-        pools.register(&self.metrics, Arc::clone(wills));
-        let configured = config.pools.iter();
-        pools.change(|_| Pools {
-            current: configured.map(|settings| pool_deps.start(config, settings)).collect(),
-            leaving: Vec::new(),
-        });
+        let Assembly { config, pools, wills, .. } = assembly;
+        assembly.start_pools();
         let taking = takeover::take_over(
             self.old_process.take(),
-            &pools,
+            pools,
             wills,
             &self.metrics,
             &self.history,
@@ -226,39 +216,18 @@ impl Control {
         let file = OrderFile::of(config, self.file.as_ref().map(|(path, _)| path.as_path()));
         let mut stored = file.as_ref().map(OrderFile::read).unwrap_or_default();
         stored.orders.extend(inherited.orders);
-        let name = &config.instance.name;
-        let orders = Orders::new(name, Vec::new(), system_clock());
+        let orders = Orders::new(&config.instance.name, Vec::new(), system_clock());
         orders.restore(stored.orders, &stored.lifted);
-        let names = self.start_name_server(&pools, pool_deps)?;
-        let link = ClusterLink {
-            pools,
-            abuse_tracker: Arc::clone(self.listeners.abuse_tracker()),
-            wills: Arc::clone(wills),
-            orders: orders.clone(),
-            resolver: Arc::clone(&pool_deps.resolver),
-            network: None,
-        };
-        let tier = if let Some(settings) = &config.cluster {
-            let joined = link.join(settings.clone(), name, self.gossip.take(), tasks);
-            let cluster = joined.await.map_err(|error| StartError::Cluster(Box::new(error)))?;
-            self.metrics.collector(Box::new(cluster.collector()));
-            let members = self.old_process.is_some().then_some(inherited.members);
-            cluster_link::wait_for_members(&cluster, members).await;
-            Tier::new(orders, cluster)
-        } else {
-            tasks.spawn(orders.clone().expire());
-            Tier::alone(orders, name)
-        };
+        let names = self.start_name_server(pools, &assembly.pool_deps)?;
+        let link = assembly.cluster_link(orders);
+        let members = self.old_process.is_some().then_some(inherited.members);
+        let tier = assembly.join_tier(&link, self.gossip.take(), members, tasks).await?;
         let store_error = file.map(|file| {
             let (store_error, failures) = watch::channel(None);
             tasks.spawn(file.store_changes(tier.orders.view(), store_error));
             self.metrics.collector(Box::new(StoreErrorCollector(failures.clone())));
             failures
         });
-        for running in &link.pools.now().current {
-            cluster_link::connect(running, &tier);
-            running.wait_for_fixed_endpoints().await;
-        }
         Ok((Joined { link, tier, store_error }, names))
     }
 
@@ -279,25 +248,6 @@ impl Control {
         Ok(names)
     }
 
-    fn start_closer(
-        &self,
-        pools: &PoolSet,
-        pool_deps: &PoolDependencies,
-        tasks: &Tasks,
-    ) -> Arc<Closer> {
-        let closer = Arc::new(Closer::new(
-            self.listeners.worker_slots.as_slice().into(),
-            pools.clone(),
-            Arc::clone(&self.listeners.active),
-            pool_deps.active_config.clone(),
-            Arc::clone(&self.listeners.wills),
-            tasks.clone(),
-        ));
-        closer.register(&self.metrics);
-        tasks.spawn(Arc::clone(&closer).run());
-        closer
-    }
-
     /// Starts the tasks that watch the memory, the metrics and the configuration file.
     fn start_watches(&self, pools: &PoolSet, channels: &ConfigChannels, tasks: &Tasks) {
         let ConfigChannels { active, drift, reloads } = channels;
@@ -314,92 +264,43 @@ impl Control {
         }
     }
 
-    fn backend(
+    fn start_api(
         &self,
-        joined: &Joined,
+        backend: InstanceBackend,
+        store_error: Option<StoreErrorReceiver>,
         channels: &ConfigChannels,
-        closer: &Arc<Closer>,
-    ) -> io::Result<AdminApi> {
-        let (name, pools) = (&self.config.instance.name, &joined.link.pools);
-        AdminApi::start(Arc::new(InstanceBackend {
-            name: name.clone(),
-            started: tokio::time::Instant::now(),
-            phase: self.phase.subscribe(),
-            active_config: channels.active.subscribe(),
-            metrics: self.metrics.clone(),
-            pools: pools.clone(),
-            tier: joined.tier.clone(),
-            store_error: joined.store_error.clone(),
-            listeners: Arc::clone(&self.listeners.active),
+    ) -> Result<AdminApi, StartError> {
+        let backend = InstanceBackend {
+            store_error,
             reloads: self.file.as_ref().map(|_| channels.reloads.clone()),
             file_differs: channels.drift.clone(),
-            closer: Arc::clone(closer),
-            clients: LiveClients {
-                instance: name.clone(),
-                worker_slots: self.listeners.worker_slots.as_slice().into(),
-                pools: pools.clone(),
-                closer: Arc::clone(closer),
-            },
-            connection_limit: Arc::clone(&self.limits.connection_limit),
-            history: Arc::clone(&self.history),
-            facts: Mutex::default(),
-        }))
+            ..backend
+        };
+        AdminApi::start(Arc::new(backend)).map_err(StartError::Thread)
     }
 
-    fn lifecycle(&self, tier: &Tier, channels: &ConfigChannels, closer: &Arc<Closer>) -> Lifecycle {
-        let slots = self.listeners.worker_slots.iter();
-        Lifecycle {
-            active_config: channels.active.subscribe(),
-            tier: tier.clone(),
-            closer: Arc::clone(closer),
-            wills: Arc::clone(&self.listeners.wills),
-            phase: self.phase.clone(),
-            registries: slots.map(|slot| Arc::clone(&slot.registry)).collect(),
-            stop_accepting: self.listeners.stop_accepting.clone(),
-        }
-    }
-
-    fn upgrader(
-        &self,
-        joined: Joined,
-        closer: Arc<Closer>,
-        pool_deps: &PoolDependencies,
-    ) -> Upgrader {
-        let closer_tasks = closer.tasks.clone();
-        Upgrader {
-            socket: None,
-            phase: self.phase.subscribe(),
-            active_config: pool_deps.active_config.clone(),
-            cluster: joined.tier.cluster().cloned(),
-            link: joined.link,
+    fn assembly(&self, active_config: &watch::Sender<Arc<ActiveConfig>>) -> Assembly {
+        let own = self.prepared.addrs(&[]).into_iter();
+        Assembly {
+            config: self.config.clone(),
             metrics: self.metrics.clone(),
             history: Arc::clone(&self.history),
-            bans: Bans {
-                banned: Arc::clone(self.listeners.banned()),
-                abuse_tracker: Arc::clone(self.listeners.abuse_tracker()),
-                listeners: Arc::clone(&self.listeners.active),
-                worker_slots: self.listeners.worker_slots.as_slice().into(),
-                tier: joined.tier,
-                active_config: pool_deps.active_config.clone(),
-                close_banned: Arc::new(move || closer.apply_bans()),
+            phase: self.phase.clone(),
+            pools: PoolSet::default(),
+            pool_deps: PoolDependencies {
+                resolver: Arc::new(ArcSwap::from_pointee(Resolver::new(&self.config.dns))),
+                own: OwnSockets::new(own.chain(self.admin_socket.local_addr())),
+                active_config: active_config.subscribe(),
+                prober: None,
+                tasks: Tasks::until(self.stop.child_token()),
             },
-            ban_tasks: closer_tasks.group(),
-            closer_tasks,
-            tasks: pool_deps.tasks.clone(),
-        }
-    }
-
-    fn pool_dependencies(
-        &self,
-        active_config: &watch::Sender<Arc<ActiveConfig>>,
-    ) -> PoolDependencies {
-        let own = self.prepared.addrs(&[]).into_iter();
-        PoolDependencies {
-            resolver: Arc::new(ArcSwap::from_pointee(Resolver::new(&self.config.dns))),
-            own: OwnSockets::new(own.chain(self.admin_socket.local_addr())),
-            active_config: active_config.subscribe(),
-            prober: None,
-            tasks: Tasks::until(self.stop.child_token()),
+            worker_slots: self.listeners.worker_slots.as_slice().into(),
+            wills: Arc::clone(&self.listeners.wills),
+            listeners: Arc::clone(&self.listeners.active),
+            banned: Arc::clone(self.listeners.banned()),
+            abuse_tracker: Arc::clone(self.listeners.abuse_tracker()),
+            connection_limit: Arc::clone(&self.limits.connection_limit),
+            stop_accepting: self.listeners.stop_accepting.clone(),
         }
     }
 }

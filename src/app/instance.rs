@@ -1,5 +1,6 @@
 //! One instance: its threads (ARCHITECTURE.md, "Threads"), and what connects them.
 
+use super::assembly::will_host;
 use super::control::Control;
 use super::start::{Signals, StartError};
 use crate::admin;
@@ -24,7 +25,7 @@ use std::thread::JoinHandle;
 use tidegate_brokers::pool::Pool;
 use tidegate_relay::listener::{WorkerSlot, Workers};
 use tidegate_relay::relay::{ConnectionRegistry, WorkerClock};
-use tidegate_relay::wills::{WillHost, Wills};
+use tidegate_relay::wills::Wills;
 use tidegate_runtime::metrics::{LiveCollector, LostLogLines, Metrics};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -188,14 +189,6 @@ fn start_wills(
     limits: &ResourceLimits,
     stop: &CancellationToken,
 ) -> Result<Arc<Wills>, StartError> {
-    let connection_limit = Arc::clone(&limits.connection_limit);
-    let host = WillHost {
-        has_waiting_client: Box::new(move || connection_limit.has_waiting()),
-        scan_clients: Box::new(move |visit| {
-            for WorkerSlot { registry, clock } in &workers {
-                registry.scan_accepted(clock, visit);
-            }
-        }),
-    };
+    let host = will_host(workers, Arc::clone(&limits.connection_limit));
     Wills::start(config.goodbye.clone(), host, stop.clone()).map_err(|error| stopped(stop, error))
 }

@@ -1,7 +1,9 @@
 //! The composition root: builds the parts of an instance and connects them. It decides nothing.
 //!
-//! `instance` starts the threads, `control` builds the parts on the control thread, `start` has the parameters and errors of a start.
+//! `instance` starts the threads, `control` starts the parts on the control thread, `assembly` builds them, and `start`
+//! has the parameters and errors of a start.
 
+pub(crate) mod assembly;
 mod control;
 mod instance;
 mod start;

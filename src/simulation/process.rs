@@ -1,25 +1,21 @@
-//! One process of an instance, built like that of `app`: its threads, its start, its stop, and an upgrade.
+//! One process of an instance, built by `app::assembly`: its threads, its start, its stop, and an upgrade.
 
 use super::brokers::{ZONES, broker_at, endpoint};
 use super::threads::{Role, SimulatedThread, sleep_ms};
 use super::worker::Worker;
 use super::world::{Setup, World};
-use crate::admin::instance::InstanceBackend;
-use crate::admin::instance::clients::LiveClients;
 use crate::admin::members::serve_members;
 use crate::admin::{self, AdminApi};
-use crate::closing::Closer;
+use crate::app::assembly::{Assembly, will_host};
 use crate::config::{self, Config, Environment};
 use crate::process::lifecycle::Lifecycle;
 use crate::process::upgrade::upgrader::Upgrader;
-use crate::running::active_config::{ActiveConfig, ConfigDrift};
-use crate::running::bans::Bans;
-use crate::running::cluster_link::{self, ClusterLink};
+use crate::running::active_config::ActiveConfig;
+use crate::running::cluster_link::ClusterLink;
 use crate::running::own_sockets::OwnSockets;
 use crate::running::phase::InstancePhase;
-use crate::running::pool_set::{PoolSet, Pools};
+use crate::running::pool_set::PoolSet;
 use crate::running::pools::PoolDependencies;
-use crate::running::tier::Tier;
 use arc_swap::ArcSwap;
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
@@ -36,7 +32,7 @@ use tidegate_gossip::Cluster;
 use tidegate_relay::listener::{ConnectionLimit, WorkerSlot};
 use tidegate_relay::relay::socketless::SocketlessListener;
 use tidegate_relay::relay::{BufferBudget, ConnectionOrigin, ConnectionRegistry, WorkerClock};
-use tidegate_relay::wills::{WillHost, Wills};
+use tidegate_relay::wills::Wills;
 use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_runtime::orders::Orders;
@@ -177,8 +173,7 @@ pub(super) struct Process {
 struct Starting {
     world: Arc<World>,
     threads: ProcessThreads,
-    slot: WorkerSlot,
-    pool_deps: PoolDependencies,
+    assembly: Assembly,
     link: ClusterLink,
     /// Pools and closer read it for as long as it exists.
     active: watch::Sender<Arc<ActiveConfig>>,
@@ -190,13 +185,8 @@ impl Starting {
         let threads = ProcessThreads::new(world);
         let registry = ConnectionRegistry::new(Arc::new(BufferBudget::new(0, 1))).unwrap();
         let slot = WorkerSlot { registry: Arc::new(registry), clock: WorkerClock::default() };
-        let scanned = slot.clone();
-        let host = WillHost {
-            has_waiting_client: Box::new(|| false),
-            scan_clients: Box::new(move |visit| {
-                scanned.registry.scan_accepted(&scanned.clock, visit);
-            }),
-        };
+        let connection_limit = ConnectionLimit::new(1 << 21);
+        let host = will_host(vec![slot.clone()], Arc::clone(&connection_limit));
         let wills =
             Wills::spawn(config.goodbye.clone(), host, &Tasks::default().on(threads.wills.clone()));
         let brokers = Arc::clone(&world.brokers);
@@ -212,115 +202,51 @@ impl Starting {
             prober: Some(VirtualProber(Arc::new(probe))),
             tasks: Tasks::default().on(threads.control.clone()),
         };
-        let pools = PoolSet::default();
-        pools.change(|_| Pools {
-            current: vec![pool_deps.start(&config, &config.pools[0])],
-            leaving: Vec::new(),
-        });
-        let link = ClusterLink {
-            pools,
-            abuse_tracker: Arc::default(),
+        let orders = Orders::new(&config.instance.name, Vec::new(), system_clock());
+        let assembly = Assembly {
+            metrics: Metrics::new("", "", &config.instance.name),
+            config,
+            history: Arc::default(),
+            phase: watch::Sender::new(InstancePhase::Ready),
+            pools: PoolSet::default(),
+            pool_deps,
+            worker_slots: [slot].into(),
             wills,
-            orders: Orders::new(&config.instance.name, Vec::new(), system_clock()),
-            resolver: Arc::clone(&pool_deps.resolver),
-            network: Some(Arc::new(world.network.clone())),
+            listeners: Arc::default(),
+            banned: Arc::default(),
+            abuse_tracker: Arc::default(),
+            connection_limit,
+            stop_accepting: CancellationToken::new(),
         };
-        Self { world: Arc::clone(world), threads, slot, pool_deps, link, active }
+        assembly.start_pools();
+        let link = ClusterLink {
+            network: Some(Arc::new(world.network.clone())),
+            ..assembly.cluster_link(orders)
+        };
+        Self { world: Arc::clone(world), threads, assembly, link, active }
     }
 
     /// `members`: from the process that it replaces, if any.
     async fn join(self, number: usize, members: Option<Vec<SocketAddr>>) -> Process {
-        let config = self.active.borrow().config.clone();
-        let cluster_tasks = Tasks::default().on(self.threads.control.clone());
-        let joining =
-            self.link.join(config.cluster.unwrap(), &config.instance.name, None, &cluster_tasks);
-        let cluster = joining.await.unwrap();
-        cluster_link::wait_for_members(&cluster, members).await;
-        let tier = Tier::new(self.link.orders.clone(), cluster.clone());
-        let running = self.link.pools.now().current[0].clone();
-        cluster_link::connect(&running, &tier);
-        running.wait_for_fixed_endpoints().await;
-        let closer = Arc::new(Closer::new(
-            [self.slot.clone()].into(),
-            self.link.pools.clone(),
-            Arc::default(),
-            self.active.subscribe(),
-            Arc::clone(&self.link.wills),
-            Tasks::default().on(self.threads.closer.clone()),
-        ));
-        closer.tasks.spawn(Arc::clone(&closer).run());
-        let lifecycle = Lifecycle {
-            active_config: self.active.subscribe(),
-            tier,
-            closer,
-            wills: Arc::clone(&self.link.wills),
-            phase: watch::Sender::new(InstancePhase::Ready),
-            registries: vec![Arc::clone(&self.slot.registry)],
-            stop_accepting: CancellationToken::new(),
-        };
-        let (api, walker) = AdminApi::new(Arc::new(self.backend(&lifecycle)));
-        self.threads.walker.spawn(walker);
-        serve_members(&cluster, &api, &cluster_tasks).await;
-        let upgrader = self.upgrader(&lifecycle);
-        let Self { world, threads, slot: WorkerSlot { registry, clock }, link, active, .. } = self;
+        let Self { world, threads, assembly, link, active } = self;
+        let cluster_tasks = Tasks::default().on(threads.control.clone());
+        let tier = assembly.join_tier(&link, None, members, &cluster_tasks).await.unwrap();
+        let cluster = tier.cluster().unwrap();
+        let closer = assembly.start_closer(&Tasks::default().on(threads.closer.clone()));
+        let (api, walker) = AdminApi::new(Arc::new(assembly.backend(&tier, &closer)));
+        threads.walker.spawn(walker);
+        serve_members(cluster, &api, &cluster_tasks).await;
+        let lifecycle = assembly.lifecycle(&tier, &closer);
+        let upgrader = assembly.upgrader(link, &tier, closer);
         threads.control.spawn(async move { active.closed().await });
         let origin =
             Arc::new(ConnectionOrigin { pool: POOL.to_owned(), ..ConnectionOrigin::default() });
-        let listener = SocketlessListener { registry, clock, origin, wills: link.wills };
-        let worker = Worker::start(&world, number, threads.worker.clone(), listener, running.pool);
+        let WorkerSlot { registry, clock } = assembly.worker_slots[0].clone();
+        let listener = SocketlessListener { registry, clock, origin, wills: assembly.wills };
+        let pool = Arc::clone(&assembly.pools.now().current[0].pool);
+        let worker = Worker::start(&world, number, threads.worker.clone(), listener, pool);
         let bound = Mutex::new(Some(cluster.addr()));
         Process { world, number, threads, worker, api, lifecycle, upgrader, cluster_tasks, bound }
-    }
-
-    fn backend(&self, lifecycle: &Lifecycle) -> InstanceBackend {
-        let name = self.active.borrow().config.instance.name.clone();
-        InstanceBackend {
-            active_config: self.active.subscribe(),
-            started: tokio::time::Instant::now(),
-            phase: lifecycle.phase.subscribe(),
-            metrics: Metrics::new("", "", &name),
-            pools: self.link.pools.clone(),
-            tier: lifecycle.tier.clone(),
-            store_error: None,
-            listeners: Arc::default(),
-            reloads: None,
-            file_differs: ConfigDrift::default(),
-            clients: LiveClients {
-                instance: name.clone(),
-                worker_slots: [self.slot.clone()].into(),
-                pools: self.link.pools.clone(),
-                closer: Arc::clone(&lifecycle.closer),
-            },
-            closer: Arc::clone(&lifecycle.closer),
-            connection_limit: ConnectionLimit::new(1 << 21),
-            history: Arc::default(),
-            facts: Mutex::default(),
-            name,
-        }
-    }
-
-    fn upgrader(&self, lifecycle: &Lifecycle) -> Upgrader {
-        Upgrader {
-            socket: None,
-            phase: lifecycle.phase.subscribe(),
-            active_config: self.active.subscribe(),
-            cluster: lifecycle.tier.cluster().cloned(),
-            link: self.link.clone(),
-            metrics: Metrics::new("", "", ""),
-            history: Arc::default(),
-            bans: Bans {
-                banned: Arc::default(),
-                abuse_tracker: Arc::clone(&self.link.abuse_tracker),
-                listeners: Arc::default(),
-                worker_slots: [self.slot.clone()].into(),
-                tier: lifecycle.tier.clone(),
-                active_config: self.active.subscribe(),
-                close_banned: Arc::new(|| {}),
-            },
-            ban_tasks: Tasks::default(),
-            closer_tasks: lifecycle.closer.tasks.clone(),
-            tasks: self.pool_deps.tasks.clone(),
-        }
     }
 }
 

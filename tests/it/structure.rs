@@ -219,8 +219,8 @@ fn app_only_builds() {
     // Each part is given what it needs, and does not find it through the backend of the API.
     files.retain(|(path, _)| !path.starts_with("src/admin/instance") && !is_test_code(path));
     files.retain(|(_, text)| text.contains("InstanceBackend"));
-    let paths: Vec<_> = files.iter().map(|(path, _)| path.to_str().unwrap()).collect();
-    assert_eq!(paths, ["src/app/control.rs"]);
+    let paths: BTreeSet<_> = files.iter().map(|(path, _)| path.to_str().unwrap()).collect();
+    assert_eq!(paths, ["src/app/assembly.rs", "src/app/control.rs"].into());
 }
 
 #[test]
