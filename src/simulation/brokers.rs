@@ -1,6 +1,7 @@
 //! The brokers: one cluster with takeover, wills and share groups, which behaves like EMQX. It keeps a record of every connection.
 
 use super::devices::{Change, Device, Feed};
+use super::logins::{LoginCounts, LoginDesk};
 use super::threads::{Ms, now_ms};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +58,7 @@ pub(super) struct Link {
     /// The number of the process that has it, and its key there.
     pub(super) process: usize,
     pub(super) key: u32,
-    /// When the device reached that process, and how long its CONNECT waited there for a hold.
+    /// When the device reached that process, and how long its first CONNECT waited there.
     pub(super) began_at: Ms,
     pub(super) waited: Ms,
     pub(super) accepted_at: Ms,
@@ -114,6 +115,11 @@ pub(super) struct Brokers {
     pub(super) silent_hosts: BTreeMap<usize, Ms>,
     /// From a CONNECT to its CONNACK, and from our close to the broker's.
     pub(super) latency: Ms,
+    /// By broker.
+    pub(super) desks: BTreeMap<usize, LoginDesk>,
+    pub(super) logins: LoginCounts,
+    /// Open links by broker.
+    open: BTreeMap<usize, usize>,
     held: BTreeMap<usize, HeldBytes>,
     /// Open links without their device, which has a feed.
     orphans: BTreeSet<usize>,
@@ -128,7 +134,11 @@ impl Brokers {
         self.devices.len() - 1
     }
 
-    /// A CONNECT arrives. Returns the number of the link.
+    pub(super) fn connections(&self, broker: usize) -> usize {
+        self.open.get(&broker).copied().unwrap_or(0)
+    }
+
+    /// A login has passed. Returns the number of the link.
     fn accept(&mut self, link: Link) -> usize {
         let (number, device) = (self.links.len(), self.devices[link.device]);
         if let Some(former) = self.last_links[link.device].replace(number) {
@@ -142,6 +152,7 @@ impl Brokers {
                 }
             }
         }
+        *self.open.entry(link.broker).or_default() += 1;
         self.links.push(Link { accepted_at: now_ms(), ..link });
         number
     }
@@ -153,6 +164,7 @@ impl Brokers {
             return false;
         }
         link.end = Some((now_ms(), how));
+        *self.open.entry(link.broker).or_default() -= 1;
         let will = self.devices[link.device]
             .will
             .filter(|_| matches!(how, LinkEnd::Cut | LinkEnd::TakenOver));
@@ -225,7 +237,7 @@ pub(super) struct BrokerSide {
 }
 
 impl BrokerSide {
-    /// Sends the CONNECT.
+    /// The broker accepts the device.
     pub(super) fn connect(brokers: &Arc<Mutex<Brokers>>, link: Link) -> Self {
         let number = brokers.lock().accept(link);
         Self { brokers: Arc::clone(brokers), number, closing: None }
@@ -233,6 +245,10 @@ impl BrokerSide {
 
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut Link) -> T) -> T {
         change(&mut self.brokers.lock().links[self.number])
+    }
+
+    pub(super) fn end(&self, how: LinkEnd) {
+        self.brokers.lock().end(self.number, how);
     }
 
     pub(super) fn is_open(&self) -> bool {

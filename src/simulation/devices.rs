@@ -42,6 +42,8 @@ pub(super) struct Device {
     pub(super) has_tls: bool,
     /// The least and the most time until it is back. `None`: it stays away.
     pub(super) absence: Option<(Ms, Ms)>,
+    /// It gives up an attempt after this time. `None`: it waits for ever.
+    pub(super) patience: Option<Ms>,
 }
 
 impl Device {
@@ -57,6 +59,7 @@ impl Device {
             feed: None,
             has_tls: true,
             absence: Some((1000, 5000)),
+            patience: None,
         }
     }
 

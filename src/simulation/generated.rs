@@ -274,21 +274,21 @@ async fn compare_balance(world: &Arc<World>, verdict: &mut Verdict) {
 }
 
 /// `TIDEGATE_SIM_SEED` names one seed. Otherwise there are `TIDEGATE_SIM_SEEDS` from `TIDEGATE_SIM_FROM` on.
-fn seeds() -> Range<u64> {
+pub(super) fn seeds(default: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|value| value.parse().expect(name));
     if let Some(seed) = number("TIDEGATE_SIM_SEED") {
         return seed..seed + 1;
     }
     let first = number("TIDEGATE_SIM_FROM").unwrap_or(0);
-    first..first + number("TIDEGATE_SIM_SEEDS").unwrap_or(SEEDS)
+    first..first + number("TIDEGATE_SIM_SEEDS").unwrap_or(default)
 }
 
 /// Plays on several threads, because the other unit tests would wait for this one.
-fn play_all(seeds: &Range<u64>) -> BTreeMap<u64, Verdict> {
+pub(super) fn play_all<T: Send>(seeds: &Range<u64>, play: fn(u64) -> T) -> BTreeMap<u64, T> {
     const THREADS: usize = 4;
     let play_part = |first: usize| -> Vec<_> {
         let part = seeds.clone().skip(first).step_by(THREADS);
-        part.map(|seed| (seed, Scenario::generate(seed).play().0)).collect()
+        part.map(|seed| (seed, play(seed))).collect()
     };
     std::thread::scope(|scope| {
         let threads: Vec<_> =
@@ -300,7 +300,8 @@ fn play_all(seeds: &Range<u64>) -> BTreeMap<u64, Verdict> {
 #[test]
 fn no_promise_is_broken() {
     let (mut reached, mut failed) = (BTreeMap::<Finding, (usize, usize)>::new(), BTreeSet::new());
-    for (seed, verdict) in play_all(&seeds()) {
+    let seeds = seeds(SEEDS);
+    for (seed, verdict) in play_all(&seeds, |seed| Scenario::generate(seed).play().0) {
         for (finding, (count, _)) in &verdict.0 {
             let (seeds, all) = reached.entry(*finding).or_default();
             (*seeds, *all) = (*seeds + 1, *all + count);
@@ -310,7 +311,7 @@ fn no_promise_is_broken() {
             println!("seed {seed}: {scenario:?}\n{}\n", verdict.broken().join("\n"));
         }
     }
-    println!("seeds {:?}: in how many, and how often: {reached:?}", seeds());
+    println!("seeds {seeds:?}: in how many, and how often: {reached:?}");
     assert!(failed.is_empty(), "these seeds fail: {failed:?}; TIDEGATE_SIM_SEED replays one");
     let rare = [
         Finding::Released,
@@ -324,7 +325,7 @@ fn no_promise_is_broken() {
         Finding::FloorCompared,
         Finding::BudgetKept,
     ];
-    for state in rare.iter().filter(|_| seeds().count() as u64 >= SEEDS) {
+    for state in rare.iter().filter(|_| seeds.end - seeds.start >= SEEDS) {
         assert!(reached.contains_key(state), "no seed has reached {state:?}");
     }
 }
@@ -332,7 +333,7 @@ fn no_promise_is_broken() {
 #[test]
 fn a_seed_replays_exactly() {
     let hash = |seed| Scenario::generate(seed).play().1;
-    let seeds = seeds();
+    let seeds = seeds(SEEDS);
     for seed in seeds.clone().take(2.max(seeds.count() / 20)) {
         assert_eq!(hash(seed), hash(seed), "seed {seed}");
     }

@@ -57,8 +57,10 @@ pub(super) enum Finding {
     ExpiredOnSharedTopic,
     ExpiredBesideTwin,
     EndedByMessage,
-    /// A fault or a lost datagram has caused a will for a client that came back.
+    /// A fault has caused a will for a client that came back.
     ExcusedWill,
+    /// Only lost datagrams can have.
+    WillOfLostDatagram,
     MemberLost,
     FloorCompared,
     BudgetKept,
@@ -93,12 +95,15 @@ struct Judge<'w> {
     faults: &'w [Fault],
     is_lossy: bool,
     hold: Ms,
+    /// The pool's `max_wait`, if it has `admission`.
+    admission_wait: Ms,
     verdict: Verdict,
 }
 
 /// Call it when the world has settled.
 pub(super) fn judge(world: &World) -> Verdict {
     let config = world.running(None)[0].lifecycle.active_config.borrow().config.clone();
+    let admission = world.running(None)[0].pool().settings().admission;
     let (brokers, processes, faults) =
         (world.brokers.lock(), world.processes.lock(), world.faults.lock());
     let mut judge = Judge {
@@ -107,10 +112,12 @@ pub(super) fn judge(world: &World) -> Verdict {
         faults: &faults,
         is_lossy: world.setup.loss > 0.0,
         hold: ms(config.goodbye.hold),
+        admission_wait: admission.map_or(0, |admission| ms(admission.max_wait)),
         verdict: Verdict::default(),
     };
     brokers.links.iter().for_each(|link| judge.judge_link(link));
     judge.judge_lost_wills();
+    judge.judge_lost_datagrams(world.setup.loss);
     judge.judge_rate(config.drain.rate as usize, world.setup.instances);
     for loss in world.losses.lock().iter() {
         let explains = |kind| match kind {
@@ -172,7 +179,7 @@ impl Judge<'_> {
     fn judge_link(&mut self, link: &Link) {
         let device = self.brokers.devices[link.device];
         let own_stall = |kind| kind == FaultKind::Stall(self.processes[link.process].instance);
-        if link.waited > ms(RELEASE_TIMEOUT + Duration::from_millis(50))
+        if link.waited > ms(RELEASE_TIMEOUT + Duration::from_millis(50)) + self.admission_wait
             && !self.had_fault(link.began_at, link.accepted_at, own_stall)
         {
             self.add(Finding::ConnectWaited, link);
@@ -256,9 +263,25 @@ impl Judge<'_> {
                 FaultKind::Partition => true,
                 FaultKind::BrokerDeath => false,
             };
-            let is_excused =
-                self.is_lossy || self.had_fault(closed_at, next.accepted_at, is_concerned);
-            self.add(if is_excused { Finding::ExcusedWill } else { Finding::FalseWill }, link);
+            let finding = if self.had_fault(closed_at, next.accepted_at, is_concerned) {
+                Finding::ExcusedWill
+            } else if self.is_lossy {
+                Finding::WillOfLostDatagram
+            } else {
+                Finding::FalseWill
+            };
+            self.add(finding, link);
+        }
+    }
+
+    /// A report of a return is repeated, so a will needs more than one lost datagram. One for each that is lost would be too many.
+    fn judge_lost_datagrams(&mut self, loss: f64) {
+        let found = |finding| self.verdict.0.get(&finding).map_or(0, |(count, _)| *count);
+        let wills = found(Finding::WillOfLostDatagram);
+        let released = found(Finding::Released) + found(Finding::ReleasedByTopic);
+        if wills as f64 > 1.0 + released as f64 * loss / 2.0 {
+            self.verdict
+                .add(Finding::FalseWill, || format!("{wills} beside {released} released ones"));
         }
     }
 

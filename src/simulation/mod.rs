@@ -1,21 +1,25 @@
 //! Several instances in one process, on a virtual clock. A seed replays exactly.
 //!
-//! Gossip, `pool`, `closing`, `wills`, `running`, the registry of connections and the routes of the admin API run as they ship. Threads,
-//! datagrams, probes and the sockets of holds are replaced at their seams. The workers' event loop and chitchat stay outside.
+//! Gossip, `pool`, the search for a broker, `closing`, `wills`, `running`, the registry of connections and the routes of the admin API run as
+//! they ship. Threads, datagrams, probes and sockets are replaced at their seams. The workers' event loop and chitchat stay outside.
 //!
-//! Reading order: `threads` (time and its cost), `network`, `devices` and `brokers` (the surroundings), `worker` and `process` (an
-//! instance), `world` (what a test can do), `judge` (what was promised). Then the tests: `generated`, `holds`, `jobs`, `limits`, `scale`.
+//! Reading order: `threads` (time and its cost), `network`, `devices`, `brokers` and `logins` (the surroundings), `worker` and `process` (an
+//! instance), `plain` (the reference), `world` (what a test can do), `judge` (what was promised). Then the tests: `generated`, `floor`,
+//! `holds`, `jobs`, `limits`, `scale`.
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test --lib simulation::generated` replays one seed. `scripts/sim.sh` runs everything in full size.
 
 mod brokers;
 mod devices;
+mod floor;
 mod generated;
 mod holds;
 mod jobs;
 mod judge;
 mod limits;
+mod logins;
 mod network;
+mod plain;
 mod process;
 mod scale;
 mod threads;

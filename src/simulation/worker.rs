@@ -1,18 +1,24 @@
-//! Stands in for the workers' event loop: takes a client to a broker, and executes orders to close it. It forwards no bytes.
+//! Stands in for the workers' event loop and their sockets: runs the relay's search for a broker, and executes orders to close a client. It
+//! forwards no bytes.
 
-use super::brokers::{BrokerSide, Link, broker_at};
+use super::brokers::{BrokerSide, Link, LinkEnd, broker_at};
 use super::devices::Feed;
-use super::threads::{Ms, SimulatedThread, charge, ms, now_ms, sleep_ms};
+use super::logins::{Answer, Login, NOT_AUTHORIZED, Refusal};
+use super::threads::{Ms, SimulatedThread, charge, now_ms, sleep_ms};
 use super::world::{ClientSide, World};
 use parking_lot::Mutex;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_brokers::pool::{PickRequest, Pool, Slot};
+use tidegate_brokers::pool::{LateAnswer, Pool, Slot};
 use tidegate_relay::relay::socketless::{
     SocketlessConnection, SocketlessListener, WILL_PROPAGATION,
 };
+use tidegate_relay::relay::{
+    AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
+};
 use tidegate_runtime::close_reason::CloseReason;
+use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_wire::mqtt::{Decoded, decode_connect};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -21,9 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 const CONNECT_COST: Duration = Duration::from_micros(150);
 
 /// How often the worker looks for orders, and for connections that a broker has ended.
-const POLL_INTERVAL: Ms = 50;
-
-const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const POLL_INTERVAL: Ms = 50;
 
 /// Dropping it closes both sides, the broker's first.
 struct Relayed {
@@ -77,10 +81,7 @@ impl Worker {
 
     async fn join(self: Arc<Self>, mut client: ClientSide, began_at: Ms) {
         charge(CONNECT_COST);
-        let (device, latency) = {
-            let brokers = self.world.brokers.lock();
-            (brokers.devices[client.device], brokers.latency)
-        };
+        let device = self.world.brokers.lock().devices[client.device];
         let packet = device.connect(fastrand::u32(..));
         let Ok(Decoded::Complete { value: connect, .. }) = decode_connect(&packet, 1024) else {
             panic!("{packet:?} is no CONNECT");
@@ -90,51 +91,24 @@ impl Worker {
         if device.has_tls && self.world.setup.handshake > 0 {
             sleep_ms(fastrand::u32(..=self.world.setup.handshake)).await;
         }
-        if self.pool.admit(source.into(), || None, sleep).await.is_err() {
+        let dialer = SimulatedDialer {
+            world: &self.world,
+            first_attempt_from: Mutex::new(self.pool.has_open_endpoint().then(now_ms)),
+            link: Link { began_at, ..Link::new(client.device, 0, self.process, connection.key()) },
+        };
+        let client_end = async {
+            client.give_up().await;
+            ClientEnd::Closed { has_sent_more: false }
+        };
+        let found = connection.search(&self.pool, &dialer, client_end).await;
+        let Some((slot, SimulatedLink { side: Some(broker), .. })) = found else {
             return connection.conclude(None, false);
+        };
+
+        connection.conclude(Some(slot.endpoint()), device.feed != Some(Feed::BrokerMadeShare));
+        if client.connected(broker.number) {
+            self.keep(Relayed { broker, slot, connection, client });
         }
-        let mut waited = Duration::ZERO;
-        if self.pool.has_open_endpoint() {
-            waited += connection.release().await;
-        }
-        let (mut excluded, deadline) = (Vec::new(), Instant::now() + JOIN_TIMEOUT);
-        while excluded.len() < self.pool.settings().attempts_max as usize {
-            let request = PickRequest {
-                excluded: &excluded,
-                source: source.into(),
-                route_key: None,
-                allows_last_resort: false,
-            };
-            let Ok((mut slot, endpoint)) =
-                self.pool.pick_until(&request, deadline, sleep_until).await
-            else {
-                break;
-            };
-            excluded.push(endpoint);
-            // The TCP handshake.
-            sleep_ms(1).await;
-            waited += connection.release().await;
-            let broker = broker_at(endpoint);
-            if self.world.brokers.lock().down.contains(&broker) {
-                slot.failed(ConnectFailure::Refused);
-                continue;
-            }
-            let link = Link::new(client.device, broker, self.process, connection.key());
-            let broker = BrokerSide::connect(
-                &self.world.brokers,
-                Link { began_at, waited: ms(waited), ..link },
-            );
-            sleep_ms(latency).await;
-            if !broker.is_open() {
-                slot.failed(ConnectFailure::ClosedBeforeConnack);
-                continue;
-            }
-            slot.answered(Duration::from_millis(latency.into()));
-            connection.conclude(Some(endpoint), device.feed != Some(Feed::BrokerMadeShare));
-            client.connected(broker.number);
-            return self.keep(Relayed { broker, slot, connection, client });
-        }
-        connection.conclude(None, false);
     }
 
     fn keep(self: &Arc<Self>, relayed: Relayed) {
@@ -188,6 +162,106 @@ impl Worker {
                 sleep_ms(10).await;
             }
         }
+    }
+}
+
+struct SimulatedDialer<'a> {
+    world: &'a World,
+    /// When the search began, until its first attempt is over. `None` if the client had to wait for a broker anyway.
+    first_attempt_from: Mutex<Option<Ms>>,
+    /// The record of each attempt, without its broker.
+    link: Link,
+}
+
+struct SimulatedLink {
+    broker: usize,
+    login: Option<Login>,
+    /// From the CONNACK on.
+    side: Option<BrokerSide>,
+    /// The pool has taken `login`, and drops it at the answer.
+    is_watched: Option<Arc<()>>,
+}
+
+impl Dialer for SimulatedDialer<'_> {
+    type Link = SimulatedLink;
+
+    fn sleep_until(&self, at: Instant) -> impl Future<Output = ()> {
+        sleep_until(at)
+    }
+
+    async fn reach(
+        &self,
+        endpoint: EndpointId,
+        _: &mut Instant,
+    ) -> Result<SimulatedLink, ConnectFailure> {
+        sleep_ms(1).await;
+        let broker = broker_at(endpoint);
+        if self.world.brokers.lock().down.contains(&broker) {
+            *self.first_attempt_from.lock() = None;
+            return Err(ConnectFailure::Refused);
+        }
+        Ok(SimulatedLink { broker, login: None, side: None, is_watched: None })
+    }
+
+    async fn upgrade(&self, _: &mut SimulatedLink, _: EndpointId) -> Result<(), ConnectFailure> {
+        unreachable!("no simulated pool has WebSocket")
+    }
+
+    async fn exchange(&self, link: &mut SimulatedLink) -> Result<BrokerAnswer, AttemptFailure> {
+        let waited = self.first_attempt_from.lock().take().map_or(0, |from| now_ms() - from);
+        let record = Link { broker: link.broker, waited, ..self.link };
+        let login = link.login.get_or_insert_with(|| self.world.send_connect(record));
+        let verdict = match login.answer().await {
+            Answer::Accepted(side) => {
+                link.side = Some(side);
+                BrokerVerdict::Accepted
+            }
+            Answer::Refused(Refusal::Connack(NOT_AUTHORIZED)) => {
+                BrokerVerdict::Refused(NOT_AUTHORIZED)
+            }
+            Answer::Refused(Refusal::Connack(code)) => {
+                let kind = ConnectFailure::ConnackUnavailable(code);
+                return Err(AttemptFailure { reply: vec![0x20, 3, 0, code, 0], ..kind.into() });
+            }
+            Answer::Refused(Refusal::Close) => {
+                let kind = ConnectFailure::ClosedBeforeConnack;
+                return Err(AttemptFailure { is_orderly_close: true, ..kind.into() });
+            }
+            Answer::Refused(Refusal::CloseUnread) => {
+                return Err(ConnectFailure::ClosedUnread.into());
+            }
+        };
+        Ok(BrokerAnswer { verdict, reply: Vec::new(), keep_alive: KeepAlive::Server(None) })
+    }
+
+    fn count_retry(&self) {}
+}
+
+impl BrokerLink for SimulatedLink {
+    fn cancel_will(&mut self) {
+        self.login.iter().for_each(|login| login.end(LinkEnd::InOrder));
+    }
+
+    fn close_sending(&mut self) {
+        self.login.iter().for_each(|login| login.end(LinkEnd::Cut));
+    }
+
+    fn leave(&mut self) {}
+
+    fn late_answer(&mut self) -> LateAnswer {
+        let mut login = self.login.take().expect("a CONNECT was sent");
+        let open = Arc::clone(self.is_watched.insert(Arc::default()));
+        Box::pin(async move {
+            let answer = login.answer().await;
+            drop(open);
+            !matches!(answer, Answer::Refused(Refusal::Close))
+        })
+    }
+
+    fn has_closed(&self) -> bool {
+        let is_over = |open| Arc::strong_count(open) == 1;
+        self.login.as_ref().is_some_and(Login::has_answer)
+            || self.is_watched.as_ref().is_some_and(is_over)
     }
 }
 

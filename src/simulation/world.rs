@@ -1,23 +1,22 @@
 //! A tier with its brokers and devices, and what a test can do to it.
 
-use super::brokers::{Brokers, FEED_INTERVAL, endpoint};
+use super::brokers::{Brokers, FEED_INTERVAL, Link, endpoint};
 use super::devices::Device;
+use super::logins::Login;
 use super::network::Network;
+use super::plain::PlainProxy;
 use super::process::{self, Process};
 use super::threads::{Ms, Scheduler, SimulatedThread, now_ms, sleep_ms};
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::ops::{Range, RangeInclusive};
+use std::ops::{Range, RangeBounds, RangeInclusive};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_tier::balance::Eligibility;
 use tidegate_tier::members::view::MemberState;
-
-/// A device that got no broker tries again after this time.
-const RETRY: Range<Ms> = 500..1500;
 
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
@@ -38,6 +37,10 @@ pub(super) struct Setup {
     pub(super) broker_latency: Ms,
     /// The longest time from the start of a connection with TLS to its CONNECT.
     pub(super) handshake: Ms,
+    /// A device that got no broker tries again after this time.
+    pub(super) back_off: Range<Ms>,
+    /// The instances are plain proxies.
+    pub(super) is_plain: bool,
 }
 
 impl Setup {
@@ -56,6 +59,8 @@ impl Setup {
             loss: 0.0,
             broker_latency: 2,
             handshake: 0,
+            back_off: 500..1500,
+            is_plain: false,
         }
     }
 
@@ -67,7 +72,12 @@ impl Setup {
         Scheduler::simulate(self.seed, |outside| async move {
             let world = World::new(self, outside);
             for instance in 0..world.setup.instances {
-                world.start(instance).await;
+                if world.setup.is_plain {
+                    let proxy = PlainProxy::start(&world, instance);
+                    world.proxies.lock().push(proxy);
+                } else {
+                    world.start(instance).await;
+                }
             }
             sleep_ms(1000).await;
             let result = test(Arc::clone(&world)).await;
@@ -76,6 +86,10 @@ impl Setup {
                 .iter()
                 .filter_map(|entry| entry.running.as_ref())
                 .for_each(|process| process.kill());
+            let proxies = std::mem::take(&mut *world.proxies.lock());
+            for proxy in proxies {
+                proxy.stop();
+            }
             result
         })
     }
@@ -123,40 +137,73 @@ pub(super) struct World {
     pub(super) losses: Mutex<Vec<Loss>>,
     /// Devices that want a connection and have none.
     pub(super) away: AtomicUsize,
+    /// Connections that devices have opened.
+    pub(super) attempts: AtomicU32,
+    proxies: Mutex<Vec<Arc<PlainProxy>>>,
 }
 
 /// A device's socket. When it is dropped, the device comes back as its habit is.
 pub(super) struct ClientSide {
     world: Arc<World>,
     pub(super) device: usize,
-    /// From the CONNACK on.
-    link: Option<usize>,
+    stage: ClientStage,
+}
+
+#[derive(Clone, Copy)]
+enum ClientStage {
+    Waiting,
+    /// With the number of its link.
+    Connected(usize),
+    /// The device has closed the socket, and has gone on without it.
+    GivenUp,
 }
 
 impl ClientSide {
-    pub(super) fn connected(&mut self, link: usize) {
-        self.link = Some(link);
-        self.world.away.fetch_sub(1, Relaxed);
+    /// The CONNACK arrives. `false`: the device has given up.
+    pub(super) fn connected(&mut self, link: usize) -> bool {
+        let is_waiting = matches!(self.stage, ClientStage::Waiting);
+        if is_waiting {
+            self.stage = ClientStage::Connected(link);
+            self.world.away.fetch_sub(1, Relaxed);
+        }
+        is_waiting
+    }
+
+    /// Returns when the device closes its socket for lack of an answer.
+    pub(super) async fn give_up(&mut self) {
+        let patience = self.world.brokers.lock().devices[self.device].patience;
+        let Some(patience) = patience else {
+            return std::future::pending().await;
+        };
+        sleep_ms(patience).await;
+        self.stage = ClientStage::GivenUp;
+        self.come_back(self.world.setup.back_off.clone());
+    }
+
+    fn come_back(&self, after: impl RangeBounds<Ms>) {
+        let (world, device, after) = (Arc::clone(&self.world), self.device, fastrand::u32(after));
+        self.world.outside.spawn(async move {
+            sleep_ms(after).await;
+            world.connect(device, None);
+        });
     }
 }
 
 impl Drop for ClientSide {
     fn drop(&mut self) {
-        let (world, device) = (Arc::clone(&self.world), self.device);
-        let mut absence = fastrand::u32(RETRY);
-        if let Some(link) = self.link {
-            let mut brokers = world.brokers.lock();
-            brokers.record_departure(link);
-            let Some((least, most)) = brokers.devices[device].absence else {
-                return;
-            };
-            absence = fastrand::u32(least..=most);
-            world.away.fetch_add(1, Relaxed);
+        match self.stage {
+            ClientStage::Waiting => self.come_back(self.world.setup.back_off.clone()),
+            ClientStage::Connected(link) => {
+                let mut brokers = self.world.brokers.lock();
+                brokers.record_departure(link);
+                if let Some((least, most)) = brokers.devices[self.device].absence {
+                    drop(brokers);
+                    self.world.away.fetch_add(1, Relaxed);
+                    self.come_back(least..=most);
+                }
+            }
+            ClientStage::GivenUp => {}
         }
-        self.world.outside.spawn(async move {
-            sleep_ms(absence).await;
-            world.connect(device, None);
-        });
     }
 }
 
@@ -182,6 +229,8 @@ impl World {
             faults: Mutex::default(),
             losses: Mutex::default(),
             away: AtomicUsize::new(0),
+            attempts: AtomicU32::new(0),
+            proxies: Mutex::default(),
         })
     }
 
@@ -202,12 +251,20 @@ impl World {
 
     /// As with DNS round-robin, where a client that is refused tries the next address.
     fn connect(self: &Arc<Self>, device: usize, instance: Option<usize>) {
-        let client = ClientSide { world: Arc::clone(self), device, link: None };
+        let client = ClientSide { world: Arc::clone(self), device, stage: ClientStage::Waiting };
+        self.attempts.fetch_add(1, Relaxed);
+        if let Some(proxy) = fastrand::choice(&*self.proxies.lock()) {
+            return self.outside.spawn(Arc::clone(proxy).serve(Arc::clone(self), client));
+        }
         let mut accepting = self.running(instance);
         accepting.retain(|process| process.accepts());
         if let Some(process) = fastrand::choice(accepting) {
             process.worker.accept(client);
         }
+    }
+
+    pub(super) fn send_connect(&self, link: Link) -> Login {
+        Login::send(&self.brokers, &self.outside, link)
     }
 
     /// Lets devices arrive at this rate, and waits until all are connected.
@@ -402,8 +459,7 @@ impl World {
     pub(super) fn is_whole(&self) -> bool {
         let is_used = |eligibility: Eligibility| {
             eligibility == Eligibility::Open
-                || self.setup.has_zones
-                    && matches!(eligibility, Eligibility::Trial | Eligibility::Expected)
+                || self.setup.has_zones && eligibility == Eligibility::Trial
         };
         self.running(None).iter().all(|process| {
             let snapshot = Arc::clone(&process.pool().snapshot().borrow());

@@ -102,7 +102,8 @@ async fn an_ejected_broker_serves_a_client_that_all_others_failed() {
 
 #[tokio::test]
 #[ignore = "depends on real time"]
-async fn a_broker_that_hangs_is_ejected_though_its_clients_leave_before_they_are_served() {
+async fn a_broker_that_hangs_is_silent_and_not_ejected_if_its_clients_leave_before_they_are_served()
+{
     let any = "127.0.0.1:0".parse().unwrap();
     let mute = FakeBroker::start(any, Script::Mute).await.unwrap();
     let good = FakeBroker::start(any, Script::Serve).await.unwrap();
@@ -118,11 +119,8 @@ async fn a_broker_that_hangs_is_ejected_though_its_clients_leave_before_they_are
         let mut reply = Vec::new();
         wait::within("the end of the stream", client.read_to_end(&mut reply)).await.unwrap();
     }
-    rig.wait_eligible(1).await;
-    let attempts = mute.accepted();
-    let connect = Connect::new(Version::V311, "next");
-    Client::connect(&rig.plain(), &connect).await.unwrap();
-    assert_eq!(mute.accepted(), attempts, "the other one was ejected");
+    wait_state(&rig, mute.addr(), "half_open").await;
+    assert!(endpoints(&rig).await.iter().all(|shown| shown["ejections_total"] == 0));
 }
 
 #[tokio::test]
@@ -142,25 +140,6 @@ async fn brokers_that_refuse_cost_no_client_its_attempts() {
         let connect = Connect::new(Version::V5, &format!("c{index}"));
         clients.push(Client::connect(&rig.plain(), &connect).await.unwrap());
     }
-}
-
-#[tokio::test]
-async fn a_client_is_retried_while_all_brokers_are_busy() {
-    let any = "127.0.0.1:0".parse().unwrap();
-    let mut brokers = Vec::new();
-    for _ in 0..2 {
-        let broker = FakeBroker::start(any, Script::Serve).await.unwrap();
-        broker.next(4, &Script::Connack(0x89));
-        brokers.push(broker);
-    }
-    let addrs = [brokers[0].addr(), brokers[1].addr()];
-    let rig = Rig::start(&addrs, "", "attempts_max = 3");
-    rig.wait_eligible(2).await;
-    let connect = Connect::new(Version::V5, "patient");
-    Client::connect(&rig.plain(), &connect).await.unwrap();
-    let attempts: usize = brokers.iter().map(FakeBroker::accepted).sum();
-    // The first probe of each broker used up one of the eight refusals.
-    assert!(attempts >= 7, "{attempts}");
 }
 
 #[tokio::test]

@@ -212,7 +212,7 @@ async fn a_client_that_finds_no_broker_keeps_its_will() {
     let drain = format!("/api/v1/endpoints/{}/drain?force", stage.broker.addr());
     assert_eq!(http_request(stage.rig.admin(), "POST", &drain).await.0, 200);
     stage.rig.wait_eligible(0).await;
-    assert_eq!(last_bytes(stage.send(&meter().bytes()).await).await, b"\x20\x02\0\x03");
+    assert_eq!(last_bytes(stage.send(&meter().bytes()).await).await, b"");
     assert!(is_open(&held));
 }
 

@@ -107,14 +107,18 @@ async fn a_connect_on_which_every_broker_closes_ends_without_a_connack() {
 }
 
 #[tokio::test]
-async fn a_full_or_slow_broker_gives_the_client_server_unavailable() {
+async fn a_listener_that_asks_for_it_gives_server_unavailable_for_a_full_or_slow_broker() {
     let refusing = broker(Script::CloseAfterConnect).await;
     let full = broker(Script::Close).await;
     let slow = broker(Script::Mute).await;
     for brokers in
         [&[full.addr()][..], &[full.addr(), refusing.addr()], &[slow.addr(), refusing.addr()]]
     {
-        let rig = Rig::start(brokers, "join_timeout = \"500ms\"", "connack_timeout = \"100ms\"");
+        let rig = Rig::start(
+            brokers,
+            "join_timeout = \"500ms\"\nwithout_broker = \"connack\"",
+            "connack_timeout = \"100ms\"",
+        );
         rig.wait_eligible(brokers.len()).await;
         for (version, connack) in
             [(Version::V311, &b"\x20\x02\0\x03"[..]), (Version::V5, b"\x20\x03\0\x88\0")]

@@ -137,13 +137,27 @@ async fn a_refusal_that_every_broker_would_give_reaches_the_client() {
 }
 
 #[tokio::test]
-async fn without_an_endpoint_the_client_gets_server_unavailable() {
+async fn without_a_broker_the_client_is_closed_unless_the_listener_asks_for_a_connack() {
     let closed = ClosedPort::new(any()).unwrap();
     let rig = Rig::start(&[closed.addr()], "join_timeout = \"300ms\"", "");
+    let asked = "join_timeout = \"300ms\"\nwithout_broker = \"connack\"";
+    let asked = Rig::start(&[closed.addr()], asked, "");
     for (version, code) in [(Version::V5, 0x88), (Version::V311, 3), (Version::V31, 3)] {
         let refused = Client::connect(&rig.plain(), &Connect::new(version, "c")).await;
+        assert!(matches!(refused, Err(ConnectError::Closed)), "{version:?}");
+        let refused = Client::connect(&asked.plain(), &Connect::new(version, "c")).await;
         assert!(matches!(refused, Err(ConnectError::Refused(c)) if c == code), "{version:?}");
     }
+}
+
+#[tokio::test]
+async fn a_client_above_the_limit_of_the_pool_gets_server_unavailable() {
+    let broker = broker(Script::Serve).await;
+    let rig = Rig::start(&[broker.addr()], "join_timeout = \"300ms\"", "max_connections = 1");
+    rig.wait_eligible(1).await;
+    let _first = Client::connect(&rig.plain(), &Connect::new(Version::V5, "a")).await.unwrap();
+    let refused = Client::connect(&rig.plain(), &Connect::new(Version::V5, "b")).await;
+    assert!(matches!(refused, Err(ConnectError::Refused(0x88))));
 }
 
 #[tokio::test]

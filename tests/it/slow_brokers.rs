@@ -3,7 +3,7 @@
 use crate::manual_broker::{CONNACK, ManualBroker, any, fall_silent};
 use crate::rig::Rig;
 use crate::stalled_brokers::{RETRIES, assert_abandoned, assert_served, send_connect};
-use crate::support::client::Client;
+use crate::support::client::{Client, ConnectError};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait::{self, within};
@@ -74,12 +74,12 @@ impl Waiting {
 
 /// The Debian package installs a file in which `connack_timeout` is written.
 #[tokio::test]
-async fn a_connect_stays_with_its_broker_and_later_clients_go_elsewhere_until_that_answers() {
+async fn a_connect_stays_with_its_broker_and_most_later_clients_go_elsewhere_until_that_answers() {
     let play = async |pool| {
         let Waiting { rig, slow, quick: _quick, mut client, mut socket } =
             Waiting::start("join_timeout = \"3s\"", pool).await;
         wait_state(&rig, slow.addr(), "half_open").await;
-        let _later = connect_each(&rig, "later", 6).await;
+        let _later = connect_each(&rig, "later", 4).await;
         assert_eq!(errors(&rig).await, [] as [Value; 0]);
         assert_served(&mut client, &mut socket).await;
         wait_state(&rig, slow.addr(), "up").await;
@@ -102,12 +102,108 @@ async fn a_client_that_gives_up_leaves_a_disconnect_and_still_shows_that_its_bro
 }
 
 #[tokio::test]
-async fn a_client_tries_a_busy_broker_again_instead_of_waiting_for_one_that_hangs() {
+async fn a_refused_client_gets_that_answer_instead_of_waiting_for_a_broker_that_hangs() {
     let waiting = Waiting::start("", "").await;
     wait_state(&waiting.rig, waiting.slow.addr(), "half_open").await;
-    waiting.quick.next(1, &Script::Connack(3));
-    connect_each(&waiting.rig, "later", 1).await;
-    assert_eq!(logins(&waiting.quick), 2);
+    waiting.quick.set(Script::Connack(3));
+    let refused = Client::connect(&waiting.rig.plain(), &Connect::new(Version::V311, "c")).await;
+    assert!(matches!(refused, Err(ConnectError::Refused(3))));
+    assert_eq!(logins(&waiting.quick), 1);
+}
+
+/// Later than a client that closes its sending side together with its CONNECT.
+async fn give_up(client: &mut TcpStream) {
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    client.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_end_of_a_client_that_gives_up_is_passed_on_and_a_connack_still_reaches_it() {
+    let Waiting { rig: _rig, slow: _slow, quick: _quick, mut client, mut socket } =
+        Waiting::start("", "").await;
+    give_up(&mut client).await;
+    assert_eq!(within("the end", socket.read(&mut [0])).await.unwrap(), 0);
+    socket.write_all(CONNACK).await.unwrap();
+    drop(socket);
+    let mut answer = Vec::new();
+    within("CONNACK", client.read_to_end(&mut answer)).await.unwrap();
+    assert_eq!(answer, CONNACK);
+}
+
+#[tokio::test]
+async fn a_broker_that_closes_after_its_client_has_given_up_has_not_refused_it() {
+    let Waiting { rig, slow, quick, mut client, mut socket } = Waiting::start("", "").await;
+    give_up(&mut client).await;
+    assert_eq!(within("the end", socket.read(&mut [0])).await.unwrap(), 0);
+    drop(socket);
+    rig.wait_closed("mqtt", "client_gone", 1.0).await;
+    assert_eq!(logins(&quick), 0);
+    assert_eq!(endpoint(&rig, slow.addr()).await["failures_total"], 0);
+    wait_state(&rig, slow.addr(), "half_open").await;
+}
+
+/// Behind a plain proxy, the client would have been refused, and no broker would know its will.
+#[tokio::test]
+async fn a_client_that_gives_up_during_its_retry_leaves_no_will() {
+    let first = ManualBroker::start().await;
+    let second = ManualBroker::start().await;
+    let rig = Rig::start(&[first.addr(), second.addr()], "", "");
+    rig.wait_eligible(2).await;
+    let mut client = send_connect(&rig, "retried").await;
+    let (mut refusing, other) = tokio::select! {
+        socket = first.accept() => (socket, &second),
+        socket = second.accept() => (socket, &first),
+    };
+    refusing.write_all(&[0x20, 2, 0, 3]).await.unwrap();
+    let mut socket = other.accept().await;
+    give_up(&mut client).await;
+    assert_abandoned(&mut socket).await;
+}
+
+#[tokio::test]
+async fn clients_that_all_brokers_refuse_cost_two_logins_at_most_and_eject_nobody() {
+    for code in [0x88, 0x89, 0x97, 0x9c, 0x9f] {
+        let (brokers, rig) = brokers(&vec![Script::Connack(code); 3]).await;
+        for index in 0..200 {
+            let connect = Connect::new(Version::V5, &format!("c{index}"));
+            let refused = Client::connect(&rig.plain(), &connect).await;
+            assert!(matches!(refused, Err(ConnectError::Refused(got)) if got == code));
+        }
+        assert_eq!(brokers.iter().map(logins).sum::<usize>(), 200 + 119, "{code}");
+        for broker in &brokers {
+            assert_eq!(endpoint(&rig, broker.addr()).await["ejections_total"], 0, "{code}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_is_not_blamed_if_the_next_broker_finds_the_password_wrong() {
+    let (brokers, rig) = brokers(&[Script::Connack(0x97), Script::Connack(0x86)]).await;
+    for index in 0..30 {
+        let connect = Connect::new(Version::V5, &format!("c{index}"));
+        let refused = Client::connect(&rig.plain(), &connect).await;
+        assert!(matches!(refused, Err(ConnectError::Refused(0x86))));
+    }
+    assert_eq!(endpoint(&rig, brokers[0].addr()).await["ejections_total"], 0);
+}
+
+#[tokio::test]
+async fn only_brokers_that_close_without_reading_are_said_to_be_at_a_limit() {
+    for (script, cause) in
+        [(Script::Close, "pool_full"), (Script::CloseAfterConnect, "pool_blocked")]
+    {
+        let (brokers, rig) = brokers(&[Script::Serve]).await;
+        let _good = connect_each(&rig, "good", 3).await;
+        brokers[0].set(script);
+        let mut index = 0;
+        wait::until_async(cause, async || {
+            index += 1;
+            let mut client = send_connect(&rig, &format!("c{index}")).await;
+            assert_eq!(within("the end", client.read(&mut [0])).await.unwrap(), 0);
+            errors(&rig).await.iter().any(|problem| problem["cause"] == cause)
+        })
+        .await;
+    }
 }
 
 #[tokio::test]
@@ -117,7 +213,7 @@ async fn a_client_that_has_closed_its_sending_side_waits_longer_if_it_has_sent_m
     sensor.client.write_all(&[0xc0, 0]).await.unwrap();
     sensor.client.shutdown().await.unwrap();
     silent.client.shutdown().await.unwrap();
-    assert_abandoned(&mut silent.socket).await;
+    assert_eq!(within("the end", silent.client.read(&mut [0])).await.unwrap(), 0);
     sensor.socket.write_all(CONNACK).await.unwrap();
     let mut rest = Vec::new();
     within("the end", sensor.socket.read_to_end(&mut rest)).await.unwrap();

@@ -98,8 +98,9 @@ async fn clients_stay_with_their_brokers_while_all_are_stalled() {
 #[tokio::test]
 async fn a_client_returns_to_a_broker_only_after_that_has_closed_the_first_connection() {
     let stalled = ManualBroker::start().await;
-    let busy = FakeBroker::start(any(), Script::Connack(3)).await.unwrap();
-    let rig = Rig::start(&[stalled.addr(), busy.addr()], "", MANY_SHORT_ATTEMPTS);
+    // It has cost no login, so it is tried in each round.
+    let no_broker = FakeBroker::start(any(), Script::Reply(b"HTTP".to_vec())).await.unwrap();
+    let rig = Rig::start(&[stalled.addr(), no_broker.addr()], "", MANY_SHORT_ATTEMPTS);
     rig.wait_eligible(2).await;
     let mut client = send_connect(&rig, "patient").await;
     let mut first = stalled.accept().await;
@@ -120,7 +121,7 @@ async fn waiting_on_uses_up_the_attempts() {
     let rig = Rig::start(&[broker.addr()], "join_timeout = \"5m\"", pool);
     let connect = Connect::new(Version::V311, "refused");
     let refused = Client::connect(&rig.plain(), &connect).await;
-    assert!(matches!(refused, Err(ConnectError::Refused(3))));
+    assert!(matches!(refused, Err(ConnectError::Closed)));
     wait_timeouts(&rig, broker.addr(), 2.0).await;
     broker.wait_open(0).await;
     let received = (0..broker.accepted()).flat_map(|connection| broker.received(connection));

@@ -104,8 +104,12 @@ pub enum ConnectFailure {
     Refused,
     /// TCP connect took longer than `connect_timeout`.
     DialTimeout,
-    /// Closed before CONNACK: typical of a broker at `max_connections`.
+    /// Closed before the CONNACK, and the broker may have read the CONNECT.
     ClosedBeforeConnack,
+    /// Closed at once, without reading it, as a broker at its limit of connections does. It has the label of the one above, and the same
+    /// name in a hand-over.
+    #[serde(rename = "ClosedBeforeConnack", skip_deserializing)]
+    ClosedUnread,
     /// No CONNACK within `connack_timeout`.
     ConnackTimeout,
     /// A CONNACK whose code means that the broker is unavailable: v5 0x88, 0x89, 0x97, 0x9C, 0x9D, 0x9F; v3 return code 3.
@@ -139,7 +143,7 @@ impl ConnectFailure {
         match self {
             Self::Refused => 0,
             Self::DialTimeout => 1,
-            Self::ClosedBeforeConnack => 2,
+            Self::ClosedBeforeConnack | Self::ClosedUnread => 2,
             Self::ConnackTimeout => 3,
             Self::ConnackUnavailable(_) => 4,
             Self::NotMqtt(_) => 5,
@@ -159,19 +163,27 @@ impl ConnectFailure {
         matches!(self, Self::Refused | Self::DialTimeout)
     }
 
-    /// Whether the client may have caused the failure. Brokers also close the connection after a CONNECT that they reject, and are busy or
-    /// silent for a client id that their cluster has locked (EMQX, while a node hangs). So the failure counts only if another broker
-    /// accepts the same CONNECT. Otherwise one bad client could have every broker ejected.
+    /// Whether a broker has read the CONNECT and turned the client away. That has cost a login.
+    pub const fn is_refusal(self) -> bool {
+        matches!(self, Self::ClosedBeforeConnack | Self::ConnackUnavailable(_))
+    }
+
+    /// Whether it counts against the endpoint by itself. Any other failure counts only if another broker then accepts the same client. It may
+    /// be the client's own, as with a quota or a wrong path, or common to all brokers, as with a timeout.
+    pub const fn blames_at_once(self) -> bool {
+        matches!(self, Self::Refused | Self::TlsFailed)
+    }
+
+    /// Whether other clients might not have failed like this.
     pub const fn may_be_the_clients_fault(self) -> bool {
         match self {
-            // The client's own path or cookie may lead to nothing, or to an error.
+            Self::ConnackUnavailable(code) => !is_evacuation(code),
+            Self::Refused | Self::DialTimeout | Self::TlsFailed | Self::Local => false,
             Self::UpgradeRefused(_)
             | Self::ClosedBeforeConnack
+            | Self::ClosedUnread
             | Self::NotMqtt(_)
-            | Self::ConnackTimeout
-            // The limit may apply to this client's address only, if the endpoint is a load balancer itself.
-            | Self::ConnackUnavailable(CONNECTION_RATE_EXCEEDED) => true,
-            _ => self.is_busy(),
+            | Self::ConnackTimeout => true,
         }
     }
 
@@ -180,7 +192,7 @@ impl ConnectFailure {
         matches!(self, Self::ConnackUnavailable(SERVER_BUSY | 3))
     }
 
-    /// When all endpoints time out, the cause is shared (in EMQX a cluster-wide lock on client ids), and ejecting one does not help.
+    /// Whether the endpoint has not answered at all.
     pub const fn is_slowness(self) -> bool {
         matches!(self, Self::DialTimeout | Self::ConnackTimeout)
     }
@@ -199,8 +211,9 @@ impl ConnectFailure {
             Self::Refused => "does the brokers' MQTT listener run on that port?",
             Self::DialTimeout => "are the brokers reachable?",
             Self::ClosedBeforeConnack => {
-                "does proxy_protocol match the brokers' listener? are they full?"
+                "does proxy_protocol match the brokers' listener? do their logins work?"
             }
+            Self::ClosedUnread => "does proxy_protocol match the brokers' listener? are they full?",
             Self::ConnackTimeout => {
                 "do the brokers hang? does proxy_protocol match their listener?"
             }
@@ -240,7 +253,7 @@ impl fmt::Display for ConnectFailure {
         match *self {
             Self::Refused => f.write_str("connect refused"),
             Self::DialTimeout => f.write_str("connect timed out"),
-            Self::ClosedBeforeConnack => f.write_str("closed before CONNACK"),
+            Self::ClosedBeforeConnack | Self::ClosedUnread => f.write_str("closed before CONNACK"),
             Self::ConnackTimeout => f.write_str("no CONNACK in time"),
             Self::ConnackUnavailable(code) => {
                 let evacuating = is_evacuation(code);
@@ -269,10 +282,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broker_that_finds_one_client_too_fast_is_not_full() {
-        let may_be_client =
-            |code| ConnectFailure::ConnackUnavailable(code).may_be_the_clients_fault();
-        assert!(may_be_client(0x9f) && !may_be_client(0x97));
+    fn no_code_blames_at_once() {
+        for failure in (0..=255).map(ConnectFailure::ConnackUnavailable) {
+            assert!(failure.is_refusal() && !failure.blames_at_once(), "{failure}");
+        }
     }
 
     #[test]

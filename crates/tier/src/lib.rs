@@ -1,4 +1,4 @@
-//! What the members of a tier decide together: load balancing, the health of brokers, membership, admission, the order
+//! What the members of a tier decide together: load balancing, the health of brokers, a client's attempts, membership, admission, the order
 //! of work in a storm, rules for clients, operators' orders, planned closes and the addresses of the tier's name.
 //!
 //! Invariant: nothing here reads a clock, a socket, a file or ambient randomness. The simulation passes its own time and seed in.
@@ -16,6 +16,7 @@ pub mod event;
 #[cfg(test)]
 mod fixtures;
 pub mod health;
+pub mod joining;
 pub mod members;
 pub mod name;
 pub mod orders;

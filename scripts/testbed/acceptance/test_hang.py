@@ -52,7 +52,7 @@ async def with_the_debian_file(bed):
 @pytest.mark.long
 @pytest.mark.parametrize("started", [with_defaults, with_the_debian_file])
 @pytest.mark.timed
-async def test_clients_wait_for_their_broker_and_later_ones_go_elsewhere(bed, started):
+async def test_clients_wait_for_their_broker_and_most_later_ones_go_elsewhere(bed, started):
     *_, victim = await bed.mosquittos(A, B, C)
     lb = await started(bed)
     await until_up(lb, 3)
@@ -62,15 +62,19 @@ async def test_clients_wait_for_their_broker_and_later_ones_go_elsewhere(bed, st
     joining = asyncio.create_task(first.join(30))
     silent = await until_endpoint(lb, C, lambda view: not view["eligible"])
     print(silent["why"])
-    later = Crowd(Target(LB))
-    await later.join(30)
-    assert not later.failures and not joining.done()
+    later = Crowd(Target(LB), timeout_s=120)
+    arriving = later.arrive(per_second=20, stay_s=120, count=96)
+    # An eighth of its share is four clients, and the first of its CONNECTs may be overdue a moment before the others.
+    await eventually(lambda: len(later.waits_s) >= 90)
+    assert not joining.done()
 
     victim.resume()
     await joining
-    assert not first.failures
+    await eventually(lambda: len(later.waits_s) == 96)
+    arriving.cancel()
+    assert not first.failures and not later.failures
     view = await until_endpoint(lb, C, lambda view: view["state"] == "up")
-    assert (view["picks_total"], view["own_connections"], view["ejections_total"]) == (10, 10, 0)
+    assert view["own_connections"] > 10 and view["ejections_total"] == 0
 
 
 @pytest.mark.long
@@ -91,7 +95,7 @@ async def test_with_a_changed_connack_timeout_a_client_waits_for_one_timeout_at_
     assert not first.failures
     assert max(first.waits_s) <= CONNACK_TIMEOUT_S + 1
 
-    # Now clients reach it only in trials.
+    # Now clients reach it only in trials, in which it is silent.
     later = Crowd(Target(LB))
     await later.arrive(per_second=100, stay_s=1, count=400)
     await later.leave()
@@ -120,7 +124,7 @@ async def test_the_last_endpoint_is_never_ejected(bed):
     refused.arrive(per_second=2, stay_s=1, count=6)
     # Two failures would eject any other.
     await eventually(failures, lambda count: count >= 10 and refused.failures.total() == 6)
-    assert refused.failures == {"connack 0x88": 6}
+    assert refused.failures == {"ConnectionError": 6}
 
     broker.resume()
     served = Crowd(Target(LB))

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tidegate_brokers::pool::{EndpointReport, Pool};
 use tidegate_runtime::clock::{now, wall_time};
 use tidegate_runtime::close_reason::{ByReason, CloseReason};
+use tidegate_tier::balance::SILENT_AFTER;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::health::snapshot::FailureStreak;
 use tidegate_tier::members::incompatible::Incompatibility;
@@ -21,7 +22,7 @@ use tidegate_tier::problems::facts::{
 use tidegate_tier::problems::{Problem, ProblemCause, Severity, shortened};
 use tidegate_tier::sort::SharedSort as _;
 
-/// A broker that stays silent for so long fails its clients, and is not merely slow. One unanswered login is over sooner.
+/// A broker that stays silent for so long with several clients fails them, and is not merely slow.
 const HANGS_AFTER_S: u64 = 15;
 
 fn ms(span: Duration) -> u64 {
@@ -220,6 +221,14 @@ fn client_failures(since: Instant, last: ConnectFailure) -> ClientFailures {
     }
 }
 
+/// Only a client's answer ends a broker's silence, and no client may come. The problem ends with its evidence.
+fn leaves_clients_waiting(report: &EndpointReport) -> bool {
+    let is_recent = |sent_at| now() < sent_at + SILENT_AFTER + RECENT;
+    report.view.is_silent
+        && !report.view.is_silence_disputed
+        && (report.traffic.pending > 0 || report.traffic.unanswered_at.is_some_and(is_recent))
+}
+
 fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds) -> PoolCondition {
     let (pool, reports) = (&running.pool, running.pool.report());
     let pool_max = pool.settings().max_connections;
@@ -227,7 +236,9 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
         let (view, recent) = (&report.view, baseline.added(pool.name(), report));
         let failing = view.failing.filter(FailureStreak::is_certain);
         let failing = failing.map(|failing| client_failures(failing.since, failing.last));
-        let hangs = view.is_silent && seconds_since(view.since) >= HANGS_AFTER_S;
+        let is_silent = leaves_clients_waiting(report);
+        let hangs =
+            is_silent && report.traffic.overdue > 1 && seconds_since(view.since) >= HANGS_AFTER_S;
         let max = view.target.max_connections.or(pool_max);
         BrokerCondition {
             address: view.id().to_string(),
@@ -239,7 +250,7 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
             for_s: seconds_since(view.since),
             is_drained: view.drain,
             is_full: max.is_some_and(|max| report.cluster >= max.into()),
-            is_silent: view.is_silent,
+            is_silent,
             connections: report.cluster,
             failing: failing.or_else(|| {
                 hangs.then(|| client_failures(view.since, ConnectFailure::ConnackTimeout))
@@ -262,6 +273,7 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
         blocked: pool.blocked().map(|(since, last)| client_failures(since, last)),
         discovery_error: error.map(|error| (running.source(), error)),
         vanished_obstacle: vanished_obstacle(pool).map(|obstacle| obstacle.to_string()),
+        failing_logins: pool.failing_logins(),
         waiting: pool.intake_counts().map_or(0, |(waiting, _)| waiting.into()),
         accepted_ago_ms: pool.accepted_at().map(ms_since),
         proof: pool.settings_proof(),

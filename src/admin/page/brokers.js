@@ -39,7 +39,7 @@ const brokerRow = (pool, endpoint, plots) => {
       "div",
       "",
       verdict(toneOf(endpoint), endpoint.state),
-      line(STATES[endpoint.state]),
+      line(endpoint.state === "half_open" && endpoint.last_resort ? "does not answer" : STATES[endpoint.state]),
       endpoint.failing && make("div", "bad", "clients fail"),
       endpoint.backup && line("backup"),
     ),
@@ -47,7 +47,7 @@ const brokerRow = (pool, endpoint, plots) => {
     ...rest,
     [
       endpoint.why,
-      endpoint.last_resort && "Last resort: gets clients because no better one is left.",
+      endpoint.last_resort && "Last resort: gets the clients that no better one takes.",
       others.length && (endpoint.healthy ? "Down" : "Up") + " according to " + listed(others) + ".",
     ].filter(Boolean).map(text => make("div", "", foreign(text))),
     mayWrite &&

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use tidegate_relay::listener::{
     Allowance, ListFiles, ListenerProtocol, Settings, SourceLimits, read_list,
 };
-use tidegate_relay::relay::{self, IdleRule};
+use tidegate_relay::relay::{self, IdleRule, WithoutBroker};
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::units::format_duration;
 use tidegate_tier::admission::Prefixes;
@@ -455,8 +455,8 @@ fn abbreviated(names: &[String]) -> String {
 
 fn relay(table: &ConfigTable<'_>) -> relay::Settings {
     let default = relay::Settings::default();
-    table.order(&["preface_timeout", "preface_bytes_max", "join_timeout", "keep_alive_factor"]);
-    table.order(&["keep_alive_slack", "idle", "socket_buffer"]);
+    table.order(&["preface_timeout", "preface_bytes_max", "join_timeout", "without_broker"]);
+    table.order(&["keep_alive_factor", "keep_alive_slack", "idle", "socket_buffer"]);
     let settings = relay::Settings {
         preface_bytes_max: table.key(
             "preface_bytes_max",
@@ -498,6 +498,13 @@ fn relay(table: &ConfigTable<'_>) -> relay::Settings {
             "Time in which a client has to find a broker, over all attempts. Time in tidegate's queues does not count. It does not end the \
              wait for a broker's CONNACK, unless you have changed connack_timeout of the pool. In that case, keep it above connect_timeout \
              plus connack_timeout.",
+        ),
+        without_broker: table.key(
+            "without_broker",
+            word(&[("close", WithoutBroker::Close), ("connack", WithoutBroker::Connack)]).or(default.without_broker),
+            "What an MQTT client gets if no broker has answered it. \"close\": the end of the connection, as behind a plain proxy. \
+             \"connack\": \"server unavailable\", which shows the cause in the client's log. Some libraries, such as libmosquitto, \
+             then stop reconnecting.",
         ),
         keep_alive_slack: table.key(
             "keep_alive_slack",

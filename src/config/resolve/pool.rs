@@ -176,17 +176,17 @@ fn connect_settings(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.connack_timeout = table.key(
         "connack_timeout",
         duration(ms(10)..=s(60)).or(pool.connack_timeout),
-        "With 5s, a client waits for the broker that has its CONNECT, for five minutes at most, and later clients avoid a broker that \
-         answers nobody for 5s. Any other value sends the CONNECT to another broker after that time. Change it only for brokers that \
+        "With 5s, a client waits for the broker that has its CONNECT, for five minutes at most, and a broker that answers nobody \
+         for 5s gets fewer new clients. Any other value sends the CONNECT to another broker after that time. Change it only for brokers that \
          share no sessions: in a cluster, the first CONNECT can later take over the client's session. It also limits each step of a TLS \
          handshake with a broker.",
     );
     pool.attempts_max = table.key(
         "attempts_max",
         integer(1..=16).or(pool.attempts_max),
-        "Maximum number of attempts to connect one client to a broker. The first refused TCP connect of each broker does not count, and \
-         neither does a busy broker (CONNACK 0x89, or code 3 in MQTT 3.x). After a broker has read the CONNECT and closed \
-         without a CONNACK, one more is tried at most. The listener's join_timeout limits the search, too.",
+        "Maximum number of attempts to connect one client to a broker. The first refused TCP connect of each broker does not count. \
+         A client that a broker has refused as busy, unavailable or over a quota, or has closed after reading its CONNECT, gets one \
+         more broker at most; 1 prevents that. The listener's join_timeout limits the search, too.",
     );
 }
 
@@ -202,8 +202,8 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
         "pending_max",
         integer(1..=65_535).option("64"),
         "Maximum number of CONNECTs from this instance that a broker has not answered yet. Further clients wait, the newest first \
-         once one has waited 1s. Default: a limit only while clients give up in a broker's queue of logins. Set it for brokers that fail \
-         when many clients authenticate at once. Logins that are slow, or never answered, then keep other clients waiting.",
+         once one has waited 1s. Default: no limit. Set it for brokers whose logins wait in a queue, in which clients give \
+         up in a storm. Logins that are slow, or never answered, then keep other clients waiting.",
     );
     pool.join_rate = table.key(
         "join_rate",
@@ -358,8 +358,8 @@ fn outlier(table: &ConfigTable<'_>) -> OutlierSettings {
         failures: table.key(
             "failures",
             integer(1..=1000).or(default.failures),
-            "Failures in a row that eject a broker: refused connects, timeouts before the CONNECT or with a changed connack_timeout, \
-             connections closed before the CONNACK, and CONNACKs that say \"busy\".",
+            "Failures in a row that eject a broker. A refused TCP connect and a failed TLS handshake count by themselves. Refusals, \
+             closes and timeouts count only if another broker then accepts the same client.",
         ),
         ejected_share_max: table.key(
             "ejected_share_max",

@@ -22,6 +22,8 @@ pub(super) struct Actor {
     publish: watch::Sender<Arc<PoolSnapshot>>,
     recheck: mpsc::Sender<EndpointId>,
     traffic: Vec<EndpointTraffic>,
+    /// When an unanswered CONNECT becomes overdue.
+    review_at: Option<Instant>,
     settings_rx: watch::Receiver<PoolStateSettings>,
 }
 
@@ -34,7 +36,7 @@ impl Actor {
     ) -> Self {
         // Subscribed here and not in the task, so that a change before its first step is not missed.
         let settings_rx = pool.settings_tx.subscribe();
-        Self { pool, state, publish, recheck, traffic: Vec::new(), settings_rx }
+        Self { pool, state, publish, recheck, traffic: Vec::new(), review_at: None, settings_rx }
     }
 
     pub(super) async fn run(
@@ -43,7 +45,7 @@ impl Actor {
         cancel: CancellationToken,
     ) {
         loop {
-            let timer = self.state.next_timer();
+            let timer = self.state.next_timer().into_iter().chain(self.review_at).min();
             // Cancellation first, then timers, so that a stream of events cannot delay them.
             tokio::select! {
                 biased;
@@ -101,7 +103,7 @@ impl Actor {
         self.traffic.clear();
         let now = tokio::time::Instant::now().into_std();
         let mut picker = self.pool.picker.lock();
-        picker.review_silence(now);
+        self.review_at = picker.review_silence(now);
         picker.traffic(&mut self.traffic);
         now
     }

@@ -23,12 +23,13 @@ use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::balance::{Picker, PickerSettings};
 use tidegate_tier::closing::unfit::EvacuationKind;
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::event::{ConnectFailure, PoolEvent, is_evacuation};
+use tidegate_tier::event::{ConnectFailure, PoolEvent};
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
 use tidegate_tier::health::probe_verdict::Thresholds;
 use tidegate_tier::health::served::{CredentialsKey, FormerClients};
 use tidegate_tier::health::service::{PoolService, SettingsProof};
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
+use tidegate_tier::joining::logins::{FailingLogins, LoginWatch};
 use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::{Notify, mpsc, watch};
@@ -55,7 +56,7 @@ pub struct Pool {
     /// Notified when there may be an eligible endpoint, for clients without one.
     pub(super) capacity_freed: Notify,
     pub(super) waiting: AtomicUsize,
-    /// Notified when the picker has news for the actor: a vanished endpoint is empty, or one is silent.
+    /// Notified when the picker has news for the actor: a vanished endpoint is empty, or one may become silent.
     pub(super) traffic_changed: Notify,
     conflicts: ClientIdConflicts,
     fallback: Fallback,
@@ -63,6 +64,7 @@ pub struct Pool {
     pub(super) blocked: Mutex<Option<(Instant, ConnectFailure)>>,
     service: Mutex<PoolService>,
     served: Mutex<FormerClients>,
+    logins: Mutex<LoginWatch>,
     pub(super) sources: Arc<SourceAddresses>,
     intake: Intake,
     handshakes: Intake,
@@ -92,6 +94,21 @@ impl Pool {
         if let Some(credentials) = credentials {
             self.served.lock().record_login(credentials, at);
         }
+    }
+
+    /// A broker has accepted a client that was still there.
+    pub fn record_login(&self, at: Instant) {
+        self.logins.lock().record_accepted(at);
+    }
+
+    /// A client has given up, or was refused with any code, this long `after` its CONNECT was sent.
+    pub fn record_failed_login(&self, after: Duration) {
+        self.logins.lock().record_failed(after, tidegate_runtime::clock::now());
+    }
+
+    /// Whether most logins keep failing after a wait.
+    pub fn failing_logins(&self) -> Option<FailingLogins> {
+        self.logins.lock().failing(tidegate_runtime::clock::now())
     }
 
     /// Whether a broker has served this client before.
@@ -170,6 +187,7 @@ impl Pool {
             blocked: Mutex::default(),
             service: Mutex::default(),
             served: Mutex::new(FormerClients::new(seed, now)),
+            logins: Mutex::new(LoginWatch::new(now)),
             sources: Arc::default(),
             source_limiter: Arc::default(),
             comparison: Comparison::default(),
@@ -294,13 +312,10 @@ impl Pool {
         }
     }
 
-    /// Records a failure that shows how much an endpoint can take.
-    pub fn record_overload(&self, endpoint: EndpointId, failure: ConnectFailure) {
+    /// Records a failure, which may show adaptive admission how much the brokers can take.
+    pub fn record_overload(&self, failure: ConnectFailure) {
         if failure.is_busy() || failure.is_slowness() {
             self.intake.record_answer(None);
-        }
-        if matches!(failure, ConnectFailure::ConnackUnavailable(code) if !is_evacuation(code)) {
-            self.comparison.record_answer(endpoint, Duration::ZERO, true);
         }
     }
 
@@ -458,11 +473,5 @@ fn picker_settings(settings: &Settings) -> PickerSettings {
 }
 
 fn state_settings(settings: &Settings, thresholds: Thresholds) -> PoolStateSettings {
-    PoolStateSettings {
-        name: settings.name.clone(),
-        thresholds,
-        outlier: settings.outlier,
-        connect_timeout: settings.connect_timeout,
-        connack_timeout: settings.connack_timeout,
-    }
+    PoolStateSettings { name: settings.name.clone(), thresholds, outlier: settings.outlier }
 }

@@ -33,6 +33,7 @@ pub use comparison::Comparison;
 pub use fallback::{Fallback, FallbackSettings};
 pub use handle::Pool;
 pub use intake::Overloaded;
+pub use late_answers::LateAnswer;
 pub use picking::PickError;
 pub use report::{EndpointReport, comparable};
 pub use settings::{

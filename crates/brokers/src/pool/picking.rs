@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tidegate_tier::balance::{PickRefusal, Turn, WAIT_MAX};
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::health::routing::RoutingStanding;
+use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
 
 /// How long a client waits when nothing is eligible, because a first probe may be about to succeed. Then it takes a last resort.
 const GRACE: Duration = Duration::from_secs(1);
@@ -160,14 +162,29 @@ impl Pool {
         }
     }
 
-    /// See [`tidegate_tier::balance::Picker::closing_endpoints`].
-    pub fn closing_endpoints(&self, excluded: &[EndpointId]) -> Vec<EndpointId> {
-        self.picker.lock().closing_endpoints(excluded)
+    /// The endpoints that the retry of a refused client must not use, with those that are `excluded` anyway. The first broker may take the
+    /// client a second later. That is better than a broker that is down, or that is not in its cluster.
+    pub fn unfit_for_retry(&self, excluded: &[EndpointId]) -> Vec<EndpointId> {
+        let snapshot = Arc::clone(&self.snapshot().borrow());
+        let unfit =
+            snapshot.endpoints.iter().filter(|view| match snapshot.routing.standing(view.id()) {
+                RoutingStanding::CutOff => true,
+                RoutingStanding::Awaited if view.state == EndpointState::Unproven => true,
+                _ => view.state == EndpointState::Down,
+            });
+        let mut unfit = excluded.iter().copied().chain(unfit.map(EndpointSnapshot::id)).collect();
+        self.picker.lock().aim_retry(&mut unfit);
+        unfit
     }
 
-    /// See [`tidegate_tier::balance::Picker::silent_endpoints`].
-    pub fn silent_endpoints(&self) -> Vec<EndpointId> {
-        self.picker.lock().silent_endpoints()
+    /// Whether the budget allows a retry after a refusal.
+    pub fn allows_retry(&self) -> bool {
+        self.picker.lock().retry_budget.allows_retry()
+    }
+
+    /// A retry was refused, too.
+    pub fn record_refused_retry(&self) {
+        self.picker.lock().retry_budget.record_refused_retry();
     }
 
     /// Wakes waiting clients after a change that may free capacity. `emptied`: a vanished endpoint has lost its last connection.

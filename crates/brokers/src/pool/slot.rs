@@ -1,17 +1,15 @@
 //! A connection's slot on an endpoint, which counts until it is dropped.
 
-use super::late_answers::LeftConnect;
+use super::late_answers::LateAnswer;
 use super::sources::{self, Lease};
 use super::{PickReason, Pool};
 use parking_lot::MutexGuard;
-use std::io;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_runtime::clock::now;
 use tidegate_tier::balance::{Pick, PickContext, Picker, SlotKey};
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::event::{ClientKey, ConnectFailure, PoolEvent};
+use tidegate_tier::event::{ClientKey, ConnectFailure, PoolEvent, is_evacuation};
 
 /// Counts as pending until [`Slot::established`], and as a connection until dropped. There is one per connection, so it stores a key
 /// instead of the address.
@@ -115,32 +113,20 @@ impl Slot {
         self.pool.freed(false);
     }
 
-    /// Call this when the request from `sent_at` is 5 s old. Returns whether the endpoint has answered nobody since, so that later clients
-    /// go elsewhere.
-    pub fn check_silence(&self, sent_at: tokio::time::Instant) -> bool {
-        self.pool.check_silence(self.endpoint(), sent_at)
+    /// The CONNECT from `sent_at` has no answer yet, which may make the endpoint silent. Call it once for each CONNECT.
+    pub fn record_unanswered(&self, sent_at: tokio::time::Instant) {
+        if self.pool.picker.lock().record_unanswered(self.key, sent_at.into_std()) {
+            self.pool.traffic_changed.notify_one();
+        }
     }
 
-    /// Identifies its endpoint for [`Pool::record_departure`], as long as it exists.
-    pub const fn key(&self) -> SlotKey {
-        self.key
-    }
-
-    /// The client leaves its unanswered CONNECT from `sent_at`. `duplicate` copies the non-blocking socket, if that is needed.
+    /// The client leaves its unanswered CONNECT from `sent_at`. `keep` is called if the pool wants to see the answer.
     pub fn watch_for_late_answer(
         &self,
         sent_at: tokio::time::Instant,
-        duplicate: impl FnOnce() -> io::Result<OwnedFd>,
+        keep: impl FnOnce() -> LateAnswer,
     ) {
-        if !self.pool.picker.lock().begin_watch(self.key) {
-            return;
-        }
-        let endpoint = self.endpoint();
-        match duplicate() {
-            Ok(socket) => self.pool.late_answers.watch(LeftConnect { endpoint, sent_at, socket }),
-            // Without a descriptor, the next clients have to find out.
-            Err(_) => self.pool.picker.lock().end_watch(endpoint, None),
-        }
+        self.pool.late_answers.watch(self.endpoint(), sent_at, keep);
     }
 
     /// Whether another endpoint than this one and the `excluded` ones would take the client now, and has not stalled for `stalled_after`.
@@ -152,7 +138,7 @@ impl Slot {
     pub fn count_overdue(&self) {
         let endpoint = self.endpoint();
         self.pool.picker.lock().count_failure(endpoint, ConnectFailure::ConnackTimeout);
-        self.pool.record_overload(endpoint, ConnectFailure::ConnackTimeout);
+        self.pool.record_overload(ConnectFailure::ConnackTimeout);
     }
 
     /// The same for a wait that takes the place of a retry. It is reported as a failure, but does not count against the endpoint.
@@ -165,12 +151,6 @@ impl Slot {
     /// Keeps the leased port of the connection.
     pub fn keep(&mut self, lease: Lease) {
         self.source = lease.keep();
-    }
-
-    /// Whether the endpoint has accepted a client since then.
-    pub fn has_accepted_since(&self, since: Instant) -> bool {
-        let last = self.pool.picker.lock().last_success(self.key);
-        last.is_some_and(|at| at >= since)
     }
 
     /// The attempt failed. After [`Slot::established`] this is not a failure, but the end of the connection.
@@ -257,6 +237,11 @@ impl Suspicion {
         self.confirmed = true;
         if self.failure != ConnectFailure::Local {
             self.pool.picker.lock().blame(self.endpoint);
+        }
+        // Other refusals are no measure of a broker: those that get the retries of clients over a quota would look busy.
+        if matches!(self.failure, ConnectFailure::ConnackUnavailable(code) if !is_evacuation(code))
+        {
+            self.pool.comparison.record_answer(self.endpoint, Duration::ZERO, true);
         }
     }
 }

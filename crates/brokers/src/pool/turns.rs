@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tidegate_runtime::clock::now;
-use tidegate_tier::balance::{Pick, SlotKey, Ticket, Turn};
+use tidegate_tier::balance::{Pick, Ticket, Turn};
 use tidegate_tier::endpoint::EndpointId;
 use tokio::sync::Notify;
 
-/// How often the queues are checked for changes by time alone: tokens of `join_rate`, and trials that get no answer.
+/// How often the queues are checked for changes by time alone: the tokens of `join_rate`.
 const TICK: Duration = Duration::from_millis(5);
 
 pub(super) enum PickOutcome {
@@ -102,12 +102,7 @@ impl Drop for QueuedPick {
 }
 
 impl Pool {
-    /// A client has closed after it had `waited` for its CONNACK. `key` is that of its slot, which must still exist.
-    pub fn record_departure(&self, key: SlotKey, waited: Duration) {
-        self.picker.lock().record_departure(key, waited, now());
-    }
-
-    /// Clients that wait for their logins at brokers that cannot keep up.
+    /// Clients that wait for their logins at brokers that have a long queue for `pending_max`.
     pub fn awaiting_logins(&self) -> u32 {
         self.picker.lock().awaiting_logins(now())
     }

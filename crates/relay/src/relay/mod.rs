@@ -36,6 +36,9 @@ mod worker_clock;
 
 pub use abuse_tracker::AbuseTracker;
 pub use admission::{Admission, CountedSource, NameLimitExceeded};
+pub use connect::dialer::{
+    AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
+};
 pub use connection::{ConnectionOrigin, FailedAttempt};
 pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
 pub use context::{LEGACY_RULE, ListenerContext, SniRoutes, ZoneContexts};
@@ -47,6 +50,6 @@ pub use kernel::{bound_unsent, disable_keep_alive, keep_alive};
 pub use migration::{ConnectionState, MigratedConnection, Sockets};
 pub use registry::{ConnectionRegistry, MigrationSink};
 pub use settings::{
-    AccessLog, ForwardedSettings, IdleRule, MqttRules, Settings, WebSocketSettings,
+    AccessLog, ForwardedSettings, IdleRule, MqttRules, Settings, WebSocketSettings, WithoutBroker,
 };
 pub use worker_clock::WorkerClock;

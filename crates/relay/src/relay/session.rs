@@ -2,8 +2,8 @@
 
 use super::admission::Admission;
 use super::connect::comeback::ComebackState;
+use super::connect::join::JoinedBroker;
 use super::connect::pending_client::{JoinRefusal, PendingClient};
-use super::connect::search::FoundBroker;
 use super::connect::{join, preface, reject, route};
 use super::connection::Connection;
 use super::context::ListenerContext;
@@ -201,7 +201,7 @@ async fn find_broker(
     guard: &mut ConnectionGuard,
     admitted: &mut impl Admission,
     accepted: Instant,
-) -> Result<FoundBroker, JoinRefusal> {
+) -> Result<JoinedBroker, JoinRefusal> {
     preface::read(client, guard, admitted, accepted).await?;
     let comeback = ComebackState::default();
     let mut outcome = join_any_pool(client, guard, admitted, &comeback).await;
@@ -214,7 +214,7 @@ async fn join_any_pool(
     guard: &mut ConnectionGuard,
     admitted: &mut impl Admission,
     comeback: &ComebackState,
-) -> Result<FoundBroker, JoinRefusal> {
+) -> Result<JoinedBroker, JoinRefusal> {
     let mut found = loop {
         if !guard.context.pool.fallback().accepts_client() && route::fall_back(client, guard)? {
             continue;
@@ -229,7 +229,7 @@ async fn join_any_pool(
     };
     if let Err(excess) = admitted.confirm_identity() {
         // Keeps the broker from publishing the client's will.
-        let _gone = found.stream.send_all(DISCONNECT).await;
+        let _gone = found.link.send_all(DISCONNECT).await;
         let connect_info = client.connect_info.as_ref();
         let reply = connect_info.and_then(|connect_info| {
             let refusal = excess.refusal();

@@ -31,6 +31,15 @@ pub enum IdleRule {
     Strict,
 }
 
+/// `listeners.without_broker`: what an MQTT client gets if no broker has answered it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WithoutBroker {
+    /// The end of the connection, as behind a plain proxy.
+    Close,
+    /// "Server unavailable", unless the brokers have read its CONNECT and closed.
+    Connack,
+}
+
 /// `listeners.mqtt`
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MqttRules {
@@ -69,6 +78,8 @@ pub struct Settings {
     pub preface_bytes_max: usize,
     /// `join_timeout`: for the search for a broker, over all attempts; 100ms to 5m, default 20s.
     pub join_timeout: Duration,
+    /// `without_broker`, default close.
+    pub without_broker: WithoutBroker,
     /// `keep_alive_factor`: an MQTT connection is idle after this times its keep-alive; 1.0 to 10.0, default 1.5, as for brokers (MQTT 5.0
     /// §3.1.2.10).
     pub keep_alive_factor: f64,
@@ -131,6 +142,7 @@ impl Default for Settings {
             handshake_timeout: Duration::from_secs(30),
             preface_bytes_max: 256 * 1024,
             join_timeout: Duration::from_secs(20),
+            without_broker: WithoutBroker::Close,
             keep_alive_factor: 1.5,
             keep_alive_slack: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(7200),

@@ -1,16 +1,21 @@
-//! A connection without sockets, for the simulation. It is in a real registry, and takes the relay's steps towards the holds.
+//! A connection without sockets, for the simulation. It is in a real registry, and runs the relay's search for a broker and its steps
+//! towards the holds.
 
 use super::connect::comeback::ComebackState;
+use super::connect::dialer::{BrokerVerdict, ClientEnd, Dialer, FoundBroker};
+use super::connect::joining::{Joining, Progress};
+use super::connect::search::BrokerSearch;
 use super::connection::{Connection, ConnectionOrigin};
 use super::forward::buffered::BufferCharge;
 use super::forward::layers::TransportLayers;
 use super::registry::ConnectionRegistry;
+use super::settings::Settings;
 use super::worker_clock::WorkerClock;
 use crate::wills::{HeldConnection, HeldSocket, HoldTicket, Wills};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_brokers::pool::Slot;
+use tidegate_brokers::pool::{Pool, Slot};
 use tidegate_runtime::clock::now;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::down::HostReading;
@@ -105,10 +110,32 @@ impl SocketlessConnection {
         self.connection.request_migration() && self.connection.should_migrate()
     }
 
-    /// Ends the client's hold, and returns how long that took.
-    pub async fn release(&self) -> Duration {
-        let SocketlessListener { wills, origin, .. } = &*self.listener;
-        self.comeback.release_with(wills, origin, &self.connection, tokio::time::sleep_until).await
+    /// Searches for a broker, with the default settings of a listener. `None`: none has accepted the client.
+    pub async fn search<D: Dialer>(
+        &self,
+        pool: &Arc<Pool>,
+        dialer: &D,
+        client_end: impl Future<Output = ClientEnd>,
+    ) -> Option<(Slot, D::Link)> {
+        let joining = Joining {
+            dialer,
+            connection: &self.connection,
+            origin: &self.listener.origin,
+            wills: &self.listener.wills,
+            comeback: &self.comeback,
+            pool,
+            settings: &pool.settings(),
+            has_fallback: false,
+            join_timeout: Settings::default().join_timeout,
+            peer: self.connection.peer,
+            route_key: None,
+            is_mqtt: true,
+            started: tokio::time::Instant::now(),
+            progress: Progress::default(),
+        };
+        let found = BrokerSearch::new(&joining).run(client_end).await;
+        let FoundBroker { slot, link, answer, .. } = found.ok()?;
+        (answer.verdict == BrokerVerdict::Accepted).then_some((slot, link))
     }
 
     /// `broker` has accepted the client, or none has.

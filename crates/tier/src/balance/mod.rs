@@ -2,9 +2,8 @@
 //!
 //! [`Picker`] combines this instance's own connection counts, which are exact, the peers' last records, and one policy.
 //!
-//! Reading order: `row`, `table`, `silence` and `ration` (eligibility); `backlog` and `queue` (clients that wait for their turn) and
-//! `login_queue` (why they do in a storm); `peers` (their records);
-//! `least_connections`, the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers near endpoints;
+//! Reading order: `row`, `table`, `silence` and `ration` (eligibility); `backlog` and `queue` (clients that wait for their turn);
+//! `peers` (their records); `least_connections`, the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers near endpoints;
 //! `join_pace` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections
 //! that exist, `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
 
@@ -18,7 +17,6 @@ mod degraded;
 mod join_pace;
 mod least_connections;
 pub mod level;
-mod login_queue;
 mod peers;
 mod picker;
 mod placement;
@@ -107,8 +105,7 @@ pub struct PickerSettings {
     /// Connections per endpoint over the whole tier, unless the endpoint has its own limit. Peers can exceed it by what they dispatch
     /// before their records arrive: their rate times the push gap (10 to 100 ms) plus the network delay.
     pub max_connections: Option<u32>,
-    /// Unanswered CONNECTs of this instance on an endpoint, at least 1. Further clients queue for the endpoint. `None`: a limit only
-    /// on evidence, see `login_queue`.
+    /// Unanswered CONNECTs of this instance on an endpoint, at least 1. Further clients queue for the endpoint. `None`: no limit.
     pub pending_max: Option<u32>,
     /// New connections per second over the whole tier for an endpoint that is clearly emptier than its share; 0 = no limit.
     pub join_rate: u32,
@@ -125,10 +122,8 @@ pub enum Eligibility {
     LastResort,
     /// Not proven yet: used when no proven endpoint of its priority or a better one is eligible.
     Unproven,
-    /// On trial: gets one client at a time, and more if no other endpoint takes any.
+    /// Yes, and the next answer decides whether it works.
     Trial,
-    /// On trial, with good reason to expect that it works: its share of the clients waits for the first one for a second.
-    Expected,
     /// Yes, for a part of its share of new connections.
     Degraded(ShareFactor),
     /// Yes.
@@ -141,16 +136,11 @@ impl Eligibility {
         !matches!(self, Self::Closed | Self::LastResort)
     }
 
-    /// The next answer decides whether it works.
-    pub(super) const fn is_on_trial(self) -> bool {
-        matches!(self, Self::Trial | Self::Expected)
-    }
-
     /// Whether a connection that was picked for `why` passes the endpoint's trial when it succeeds. An ejected endpoint passes only by a
     /// pick as a last resort: older connections were part of what led to the ejection.
     pub const fn is_passed_by(self, why: PickReason) -> bool {
         match self {
-            Self::Trial | Self::Expected => true,
+            Self::Trial => true,
             Self::LastResort => matches!(why, PickReason::LastResort),
             Self::Closed | Self::Unproven | Self::Degraded(_) | Self::Open => false,
         }
@@ -222,7 +212,7 @@ pub enum PickReason {
     JoinCapped,
     /// No proven endpoint of its priority or a better one was eligible.
     Unproven,
-    /// On trial, after an ejection or before its first probe has ended.
+    /// On trial after an ejection, or because most other members report it as down.
     HalfOpen,
     /// Ejected, silent, or reported bad by other members, and no better endpoint was available.
     LastResort,

@@ -1,4 +1,6 @@
-//! Limits an endpoint to a part of its share of the new clients: less while it is slow, and twice as many while it catches up afterwards.
+//! Limits an endpoint to a part of its share of the new clients. This is all that a guess about a broker may do.
+//!
+//! Slowness and silence each set a part, and the smaller one applies. An endpoint that was slow gets twice its share while it catches up.
 
 use super::Eligibility;
 
@@ -10,15 +12,15 @@ const CREDIT_MAX: f64 = 2.0;
 /// See the module.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Ration {
-    /// `None`: the endpoint is not limited.
-    part: Option<f64>,
+    for_slowness: Option<f64>,
+    for_silence: Option<f64>,
     /// Dispatches that it may get; every dispatch of the pool adds to it.
     credit: f64,
 }
 
 impl Ration {
     pub(super) const fn applies(&self) -> bool {
-        self.part.is_some()
+        self.for_slowness.is_some() || self.for_silence.is_some()
     }
 
     pub(super) fn is_spent(&self) -> bool {
@@ -26,16 +28,25 @@ impl Ration {
     }
 
     pub(super) fn follow(&mut self, eligibility: Eligibility) {
-        self.part = match (eligibility, self.part) {
+        self.for_slowness = match (eligibility, self.for_slowness) {
             (Eligibility::Degraded(factor), _) => Some(factor.share()),
             (Eligibility::Open, Some(_)) => Some(CATCHING_UP),
             _ => None,
         };
     }
 
+    /// A silence begins without credit, so that the device that has found it out gets another broker next.
+    pub(super) fn follow_silence(&mut self, part: Option<f64>) {
+        if self.for_silence.is_none() && part.is_some() {
+            self.credit = 0.0;
+        }
+        self.for_silence = part;
+    }
+
     /// The pool has dispatched a client, of which `share` is this endpoint's. In a burst, its past says nothing about the load.
     pub(super) fn earn(&mut self, share: f64, is_burst: bool, has_caught_up: bool) {
-        let Some(part) = self.part else {
+        let Some(part) = self.for_slowness.into_iter().chain(self.for_silence).reduce(f64::min)
+        else {
             return;
         };
         let earned = if is_burst { 1.0 - self.credit.min(1.0) } else { part * share };

@@ -1,8 +1,8 @@
 //! One endpoint as the picker sees it: its connections, and whether it is eligible. `backlog` says whether its clients have to wait.
 
-use super::backlog::{EndpointBacklog, Limits};
-use super::login_queue::LoginQueue;
+use super::backlog::EndpointBacklog;
 use super::ration::Ration;
+use super::silence::Silence;
 use super::{Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 
@@ -13,21 +13,13 @@ pub struct SlotKey(pub(super) u32);
 /// Up to so many clients wait for an endpoint outside a burst.
 const FEW_WAITING: u32 = 16;
 
-/// An endpoint on trial gets one client at a time only while a proven one answers within this many seconds. If all are slow, its first
-/// answer will be slow too, and the clients that wait for it would be delayed in vain.
-const QUICK_S: f64 = 0.5;
-
-/// Clients wait for the one that tries an endpoint this many times as long as the quickest proven endpoint takes, within these seconds.
-/// Those of an endpoint that is expected to work, or has never answered, wait longest: a broker is slow with its first client.
-const TRIAL_WAIT_FACTOR: f64 = 4.0;
-const TRIAL_WAIT_S: std::ops::RangeInclusive<f64> = 0.1..=1.0;
-
 /// The precedence of an endpoint that is not eligible.
 pub(super) const INELIGIBLE: u32 = u32::MAX;
 
 /// The precedence, lowest first, is four times the priority plus these offsets. An endpoint that has had its part comes after the others of its
 /// priority, because they share what it does not get. Unproven ones follow, still before the next priority: clients that
-/// go to a backup stay there. Last resorts come after all priorities, and silent endpoints are the first of them: they may only be slow.
+/// go to a backup stay there. A silent endpoint that has had its part comes after all priorities, so that backups take over when
+/// all others are silent. Last resorts follow.
 const CREDIT_SPENT: u32 = 1;
 const UNPROVEN: u32 = 2;
 pub(super) const SILENT: u32 = 1 << 18;
@@ -112,7 +104,7 @@ impl Row {
             Err(PickRefusal::Excluded)
         } else if self.total_reported() >= self.max_connections {
             Err(PickRefusal::Full)
-        } else if self.is_silent() {
+        } else if self.is_silent() && (self.ration.is_spent() || self.backlog.is_at_pending_max()) {
             Ok(SILENT | self.base_precedence)
         } else if self.ration.is_spent() {
             Ok(CREDIT_SPENT | self.base_precedence)
@@ -121,64 +113,36 @@ impl Row {
         }
     }
 
-    /// Whether the first of the waiting clients, or else the one that has just been dispatched, may be sent to it now.
-    pub(super) fn has_capacity(&self, now: f64, limits: &Limits) -> bool {
-        !self.awaits_trial(limits) && self.backlog.has_capacity(now, limits)
-    }
-
-    /// Whether its clients wait for the result of the one that tries it.
-    fn awaits_trial(&self, limits: &Limits) -> bool {
-        self.eligibility.is_on_trial()
-            && self.backlog.pending > 0
-            && !self.is_silent()
-            && limits.quickest < QUICK_S
-    }
-
-    /// Whether they have waited for so long that the other endpoints should serve them.
-    pub(super) fn is_trial_overdue(&self, now: f64, limits: &Limits) -> bool {
-        let is_known =
-            self.eligibility == Eligibility::Trial && self.backlog.answered_at.is_finite();
-        let usual = if is_known { TRIAL_WAIT_FACTOR * limits.quickest } else { f64::INFINITY };
-        let patience = usual.clamp(*TRIAL_WAIT_S.start(), *TRIAL_WAIT_S.end());
-        self.awaits_trial(limits) && self.backlog.stalled_for(now) >= patience
-    }
-
-    /// Seconds that a client has to expect here, at least. `None`: the endpoint is not proven, or takes no clients now.
-    pub(super) fn answer_time(&self, now: f64) -> Option<f64> {
-        let is_proven = matches!(self.eligibility, Eligibility::Open | Eligibility::Degraded(_));
-        (is_proven && self.precedence < SILENT)
-            .then(|| self.backlog.latency.max(self.backlog.stalled_for(now)))
-    }
-
     /// Endpoints of the same group share new clients. The lowest one gets them.
     pub(super) const fn group(&self) -> u32 {
-        self.precedence >> 1
+        (self.precedence & !SILENT) >> 1
     }
 
     /// It serves clients, and few wait for it.
     pub(super) fn is_calm(&self) -> bool {
         self.precedence < SILENT
+            && !self.is_silent()
             && self.backlog.queue.is_empty()
             && self.backlog.pending <= FEW_WAITING
     }
 
-    /// Whether clients should go elsewhere while it answers nobody. A broker with a queue may be busy with the logins of clients that
-    /// have gone. If all are, the first to finish would get the clients of the others. So that takes an endpoint with time to spare.
-    pub(super) fn is_worth_avoiding(&self, has_spare: bool, now: f64) -> bool {
-        has_spare || self.backlog.logins.window(now).is_none()
-    }
-
-    /// Sends later clients, and those that wait here, to other endpoints until this one answers. Returns whether it is silent now.
-    pub(super) fn mark_silent(&mut self) -> bool {
-        if self.backlog.silence.begin(self.backlog.pending) {
+    /// Applies the passing of time to its unanswered CONNECTs. When it becomes silent, the clients that queue for it choose again.
+    pub(super) fn review_silence(&mut self, now: f64) {
+        let was_silent = self.is_silent();
+        self.backlog.silence.review(now);
+        if self.is_silent() && !was_silent {
             self.backlog.queue.abandon();
-            self.update_precedence();
         }
-        self.is_silent()
+        self.follow_silence();
     }
 
-    pub(super) fn is_silent(&self) -> bool {
-        self.backlog.silence.is_avoided()
+    pub(super) fn follow_silence(&mut self) {
+        self.ration.follow_silence(self.backlog.silence.part());
+        self.update_precedence();
+    }
+
+    pub(super) const fn is_silent(&self) -> bool {
+        self.backlog.silence.is_silent()
     }
 
     /// The pool dispatched a client, to this endpoint or another. `weights`: sum over the eligible; `mean`: connections per weight;
@@ -201,8 +165,9 @@ impl Row {
 
     /// Open, degraded or unproven, not silent, and excluded for this client only.
     pub(super) fn is_only_excluded(&self, excluded: &[EndpointId]) -> bool {
-        let is_good =
-            self.eligibility.is_good() && !self.eligibility.is_on_trial() && !self.is_silent();
+        let is_good = self.eligibility.is_good()
+            && self.eligibility != Eligibility::Trial
+            && !self.is_silent();
         is_good && self.evaluate(excluded) == Err(PickRefusal::Excluded)
     }
 
@@ -237,26 +202,23 @@ impl Row {
         self.is_near = settings.zone.as_ref().is_some_and(|zone| zone.has(self.id.addr().ip()));
         let max = listing.max_connections.or(settings.max_connections);
         self.max_connections = max.map_or(f64::INFINITY, f64::from);
+        self.backlog.pending_max = settings.pending_max;
         self.eligibility = listing.eligibility;
         let priority = u32::from(listing.priority) << 2;
         self.base_precedence = match listing.eligibility {
             Eligibility::Closed => INELIGIBLE,
             Eligibility::LastResort => LAST_RESORT | priority,
             Eligibility::Unproven => UNPROVEN | priority,
-            Eligibility::Trial
-            | Eligibility::Expected
-            | Eligibility::Degraded(_)
-            | Eligibility::Open => priority,
+            Eligibility::Trial | Eligibility::Degraded(_) | Eligibility::Open => priority,
         };
         self.ration.follow(listing.eligibility);
         if self.eligibility == Eligibility::Closed {
             // A broker that was down has lost the CONNECTs that it could answer.
-            self.backlog.silence.end();
-            *self.backlog.logins = LoginQueue::default();
+            self.backlog.silence = Silence::NONE;
         }
         if self.eligibility == Eligibility::Closed || was_good && !self.eligibility.is_good() {
             self.backlog.queue.abandon();
         }
-        self.update_precedence();
+        self.follow_silence();
     }
 }

@@ -83,7 +83,6 @@ impl Shadow {
             Eligibility::LastResort,
             Eligibility::Unproven,
             Eligibility::Trial,
-            Eligibility::Expected,
         ];
         let mut listings = Vec::new();
         for index in 0..ENDPOINTS {

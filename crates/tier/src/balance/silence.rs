@@ -1,103 +1,79 @@
-//! An endpoint that has answered nobody since a CONNECT that is [`SILENT_AFTER`] old is *silent*: a last resort until it answers.
+//! An endpoint is *silent* when it has answered no client for [`SILENT_AFTER`] since a CONNECT, even if that client has left.
 //!
-//! Its open CONNECTs are its trial. But a healthy broker may never answer one particular login, and would then get no client that could
-//! clear it. So unless many clients wait for it, it gets a further one from time to time: one only, because as the emptiest endpoint it
-//! would otherwise get all clients for seconds.
+//! That is a guess. The broker may hang, or it may work and never answer a few logins. So it only gets a smaller part of the new clients:
+//! half of its share, and half of that for each further such CONNECT. Its first answer to any client ends this. A probe does not, because
+//! a broker can accept the probe's login while those of clients hang.
 
 use std::time::Duration;
 
 /// Shorter stalls change nothing, because clients that miss a broker leave it emptier than the others for weeks.
 pub const SILENT_AFTER: Duration = Duration::from_secs(5);
 
-/// Seconds after its last CONNECT at which a silent endpoint gets a further one. Slow logins have ended by then.
-const TRIALS_APART_S: f64 = 15.0;
+/// The least part is an eighth. With less, a healthy broker of a quiet fleet waits too long for the client that would clear it.
+const HALVINGS_MAX: usize = 3;
 
-/// So many clients that wait at the same time are not one device that retries.
-const WAITING_MANY: u32 = 5;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum State {
-    #[default]
-    Answering,
-    Silent,
-    /// It has not answered, and the next client is its trial.
-    TrialDue,
-}
-
-/// All methods that take `pending` need the endpoint's unanswered CONNECTs whose clients still wait.
-#[derive(Clone, Debug, Default)]
+/// Times are seconds on the picker's clock.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Silence {
-    state: State,
-    /// A CONNECT that its client has left is kept, so the endpoint can still answer it.
-    is_watched: bool,
-    /// CONNECTs since the last answer, and when the last one was sent.
-    sent: u32,
-    sent_at: f64,
+    /// When the first CONNECTs since the last answer become overdue, in order. Infinite where there are fewer.
+    due_at: [f64; HALVINGS_MAX],
+    /// How many of them are.
+    overdue: u8,
 }
 
 impl Silence {
-    /// Whether clients avoid the endpoint.
-    pub(super) fn is_avoided(&self) -> bool {
-        self.state == State::Silent
+    pub(super) const NONE: Self = Self { due_at: [f64::INFINITY; HALVINGS_MAX], overdue: 0 };
+
+    pub(super) const fn is_silent(&self) -> bool {
+        self.overdue > 0
     }
 
-    /// Whether operators see it as silent. Between two trials that takes more than one unanswered CONNECT, and one that is still open.
-    pub(super) fn is_shown(&self, pending: u32) -> bool {
-        match self.state {
-            State::Answering => false,
-            State::Silent => true,
-            State::TrialDue => self.sent > 1 && self.can_answer(pending),
+    pub(super) const fn overdue(&self) -> u8 {
+        self.overdue
+    }
+
+    /// The part of its share that the endpoint gets. `None`: it is not silent.
+    pub(super) fn part(&self) -> Option<f64> {
+        self.is_silent().then(|| 0.5_f64.powi(self.overdue.into()))
+    }
+
+    /// A CONNECT from `sent_at` has no answer yet, and the endpoint has answered no other client since.
+    pub(super) fn record_unanswered(&mut self, sent_at: f64) {
+        let mut later = sent_at + SILENT_AFTER.as_secs_f64();
+        for due_at in &mut self.due_at {
+            if later < *due_at {
+                std::mem::swap(due_at, &mut later);
+            }
         }
     }
 
-    const fn can_answer(&self, pending: u32) -> bool {
-        pending > 0 || self.is_watched
-    }
-
-    pub(super) fn record_sent(&mut self, now: f64) {
-        self.sent = self.sent.saturating_add(1);
-        self.sent_at = now;
-        if self.state == State::TrialDue {
-            self.state = State::Silent;
-        }
-    }
-
-    /// The endpoint has answered, or has lost its CONNECTs. Returns whether it was avoided.
-    pub(super) fn end(&mut self) -> bool {
-        self.sent = 0;
-        std::mem::take(&mut self.state) == State::Silent
-    }
-
-    /// A CONNECT is overdue. Returns whether that makes the endpoint silent.
-    pub(super) fn begin(&mut self, pending: u32) -> bool {
-        let begins = self.state == State::Answering && self.can_answer(pending);
-        if begins {
-            self.state = State::Silent;
-        }
-        begins
-    }
-
-    /// Returns whether no other CONNECT is watched.
-    pub(super) const fn begin_watch(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_watched, true)
-    }
-
-    pub(super) fn end_watch(&mut self, pending: u32) {
-        self.is_watched = false;
-        self.record_left(pending);
-    }
-
-    /// A CONNECT has ended without an answer. Without any other, the endpoint would stay silent for ever.
-    pub(super) fn record_left(&mut self, pending: u32) {
-        if self.is_avoided() && !self.can_answer(pending) {
-            self.state = State::TrialDue;
-        }
+    /// When the part halves next, unless an answer comes.
+    pub(super) fn next_halving(&self) -> f64 {
+        self.due_at.get(usize::from(self.overdue)).copied().unwrap_or(f64::INFINITY)
     }
 
     /// Applies the passing of time.
-    pub(super) fn review(&mut self, pending: u32, now: f64) {
-        if self.is_avoided() && pending < WAITING_MANY && now - self.sent_at >= TRIALS_APART_S {
-            self.state = State::TrialDue;
+    pub(super) fn review(&mut self, now: f64) {
+        while self.next_halving() <= now {
+            self.overdue += 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_overdue_connect_halves_the_part_down_to_an_eighth() {
+        let mut silence = Silence::NONE;
+        for sent_at in [2.0, 0.0, 3.0, 1.0] {
+            silence.record_unanswered(sent_at);
+        }
+        let parts = [4.9, 5.0, 5.9, 6.0, 7.0, 100.0].map(|now| {
+            silence.review(now);
+            silence.part()
+        });
+        assert_eq!(parts, [None, Some(0.5), Some(0.5), Some(0.25), Some(0.125), Some(0.125)]);
     }
 }

@@ -1,10 +1,9 @@
 //! The picker's rows, one per endpoint: first the listed ones sorted by id, then vanished ones that still hold connections.
 
-use super::backlog::Limits;
-use super::join_pace;
+use super::backlog::EndpointBacklog;
+use super::join_pace::{self, JoinRate};
 use super::queue::{Ticket, Turn};
 use super::row::{INELIGIBLE, Row, SILENT, SlotKey};
-use super::silence::SILENT_AFTER;
 use super::{AnswerTimes, Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
@@ -20,8 +19,10 @@ pub(super) struct Ledger {
     pub(super) failures_total: [u64; ConnectFailure::LABELS.len()],
     pub(super) last_success: Option<Instant>,
     pub(super) answer_times: AnswerTimes,
-    /// When it last closed a connection without a CONNACK, unless it has accepted a client since.
-    pub(super) closed_at: Option<Instant>,
+    /// It has refused its last client.
+    pub(super) has_refused: bool,
+    /// When the last CONNECT was sent that it has left unanswered.
+    pub(super) unanswered_at: Option<Instant>,
 }
 
 /// What the picker counted on one endpoint.
@@ -37,8 +38,10 @@ pub struct EndpointTraffic {
     pub pending: u32,
     /// The part of `pending` that waits for capacity and has not been sent to the endpoint yet.
     pub queued: u32,
-    /// It has left its CONNECTs unanswered, and is a last resort until it answers.
-    pub is_silent: bool,
+    /// CONNECTs since its last answer that are overdue, three at most. With any, it is silent.
+    pub overdue: u8,
+    /// When the last CONNECT was sent that it has left unanswered.
+    pub unanswered_at: Option<Instant>,
     /// The peers' connections, by their last records.
     pub peers: u64,
     /// Clients sent to it since it was first listed.
@@ -64,7 +67,8 @@ impl EndpointTraffic {
             own: 0,
             pending: 0,
             queued: 0,
-            is_silent: false,
+            overdue: 0,
+            unanswered_at: None,
             peers: 0,
             picks_total: 0,
             ejections_total: 0,
@@ -85,7 +89,7 @@ pub(super) struct Survey {
 
 #[derive(Debug, Default)]
 pub(super) struct RowTable {
-    limits: Limits,
+    join_rate: JoinRate,
     /// The turn that the last client took, in clients per weight.
     last_turn: f64,
     /// The row that took that turn.
@@ -101,8 +105,6 @@ pub(super) struct RowTable {
     own_sum: u64,
     /// Whether any endpoint gets only a part of its share.
     has_parts: bool,
-    /// Whether any endpoint is on trial.
-    has_trials: bool,
     next_ticket: u64,
     queued: u32,
 }
@@ -116,32 +118,27 @@ impl RowTable {
     }
 
     pub(super) fn configure(&mut self, settings: &PickerSettings) {
-        self.limits.pending_max = settings.pending_max;
-        self.limits.join_rate.per_second = settings.join_rate.into();
+        for row in &mut self.rows {
+            row.backlog.pending_max = settings.pending_max;
+        }
+        self.join_rate.per_second = settings.join_rate.into();
     }
 
     pub(super) const fn share_between(&mut self, members: u32) {
-        self.limits.join_rate.members = members;
+        self.join_rate.members = members;
     }
 
     pub(super) const fn queued(&self) -> u32 {
         self.queued
     }
 
-    /// The clients of endpoints that have a limit of unanswered CONNECTs, and clients that wait for it.
+    /// The clients of endpoints at which clients have waited for `pending_max` for long.
     pub(super) fn awaiting_logins(&self, now: f64) -> u32 {
-        let is_backed_up = |row: &&Row| {
-            let is_long = |since| now - since >= NEWEST_FIRST_AFTER.as_secs_f64();
-            row.backlog.pending_max(now, &self.limits).is_some()
-                && row.backlog.queue.since().is_some_and(is_long)
-        };
-        // CONNECTs above the limit are from before it began, and most of their clients have given up.
-        let waiting = |row: &Row| {
-            let max = row.backlog.pending_max(now, &self.limits).map_or(0, super::whole);
-            row.backlog.queue.len()
-                + row.backlog.pending.min(u32::try_from(max).unwrap_or(u32::MAX))
-        };
-        self.rows.iter().filter(is_backed_up).map(waiting).sum()
+        let is_long = |since| now - since >= NEWEST_FIRST_AFTER.as_secs_f64();
+        let backlogs = self.rows.iter().map(|row| &row.backlog);
+        let limited = backlogs.filter(|backlog| backlog.pending_max.is_some());
+        let backed_up = limited.filter(|backlog| backlog.queue.since().is_some_and(is_long));
+        backed_up.map(EndpointBacklog::clients).sum()
     }
 
     pub(super) const fn last_turn(&self) -> f64 {
@@ -201,7 +198,7 @@ impl RowTable {
             for (row, listing) in self.listed_mut().iter_mut().zip(sorted) {
                 row.list(listing, settings);
             }
-            self.update_flags();
+            self.find_parts();
             return false;
         }
         let ids: Vec<EndpointId> = self.listed().iter().map(|row| row.id).collect();
@@ -231,7 +228,7 @@ impl RowTable {
             self.keep_if_used(row, &mut rows);
         }
         self.rows = rows;
-        self.update_flags();
+        self.find_parts();
         for (index, row) in self.rows.iter().enumerate() {
             self.row_of[row.key.0 as usize] = index;
         }
@@ -240,9 +237,8 @@ impl RowTable {
         true
     }
 
-    fn update_flags(&mut self) {
+    fn find_parts(&mut self) {
         self.has_parts = self.listed().iter().any(|row| row.ration.applies());
-        self.has_trials = self.listed().iter().any(|row| row.eligibility.is_on_trial());
     }
 
     /// Keeps a row that is no longer listed while it holds connections.
@@ -315,7 +311,11 @@ impl RowTable {
 
     /// An endpoint has accepted or refused a client.
     pub(super) fn record_answer(&mut self, key: SlotKey, now: f64) {
-        if self.row_mut(key).backlog.record_answer(now) {
+        let row = self.row_mut(key);
+        let was_silent = row.is_silent();
+        row.backlog.record_answer(now);
+        if was_silent {
+            row.follow_silence();
             // Clients that queue for another silent endpoint have a better choice now.
             self.rows
                 .iter_mut()
@@ -324,10 +324,23 @@ impl RowTable {
         }
     }
 
+    /// Finds the silent endpoints. Returns when to call it again.
+    pub(super) fn review_silence(&mut self, now: f64) -> f64 {
+        let mut next = f64::INFINITY;
+        for row in self.listed_mut() {
+            if row.backlog.silence.next_halving() <= now {
+                row.review_silence(now);
+            }
+            next = next.min(row.backlog.silence.next_halving());
+        }
+        self.find_parts();
+        next
+    }
+
     /// An attempt succeeded. Returns the eligibility of its endpoint.
     pub(super) fn succeeded(&mut self, key: SlotKey, now: f64) -> Eligibility {
         self.record_answer(key, now);
-        self.ledger_mut(key).closed_at = None;
+        self.ledger_mut(key).has_refused = false;
         let row = self.row_mut(key);
         debug_assert!(row.backlog.pending > 0, "a connection is established once");
         row.failure_streak = 0;
@@ -338,13 +351,12 @@ impl RowTable {
 
     /// Counts a client on the chosen row. It queues there if the endpoint has no capacity or other clients wait.
     pub(super) fn dispatch(&mut self, index: usize, now: f64) -> (&Row, Option<Ticket>) {
-        self.find_quickest(now);
         self.pay_join_rate(index, now);
         let row = &mut self.rows[index];
         row.own += 1;
         row.ration.spend();
         self.own_sum += 1;
-        let ticket = if row.backlog.queue.is_empty() && row.has_capacity(now, &self.limits) {
+        let ticket = if row.backlog.queue.is_empty() && row.backlog.has_capacity(now) {
             row.backlog.add_pending(now);
             self.ledgers[row.key.0 as usize].picks_total += 1;
             None
@@ -361,7 +373,7 @@ impl RowTable {
 
     /// Only a client that finds no token needs the other rows, so a pick at ordinary rates does not visit them again.
     fn pay_join_rate(&mut self, index: usize, now: f64) {
-        if self.rows[index].backlog.pace.take(self.limits.join_rate, now) {
+        if self.rows[index].backlog.pace.take(self.join_rate, now) {
             return;
         }
         let is_emptier = join_pace::is_emptier(&self.rows[index], self.listed());
@@ -369,37 +381,15 @@ impl RowTable {
         row.backlog.pace.borrow(is_emptier, !row.backlog.queue.is_empty(), now);
     }
 
-    fn find_quickest(&mut self, now: f64) {
-        if self.has_trials {
-            let times = self.listed().iter().filter_map(|row| row.answer_time(now));
-            self.limits.quickest = times.fold(f64::INFINITY, f64::min);
-        }
-    }
-
-    /// Whether an endpoint has time to spare: few clients wait for it, and not for long.
-    pub(super) fn has_spare(&self, now: f64) -> bool {
-        let is_prompt = |row: &Row| row.backlog.stalled_for(now) < NEWEST_FIRST_AFTER.as_secs_f64();
-        self.listed().iter().any(|row| row.is_calm() && is_prompt(row))
-    }
-
     pub(super) fn serve(&mut self, now: f64, ready: &mut Vec<(Ticket, Turn)>) {
         if self.queued == 0 {
             return;
         }
-        self.find_quickest(now);
-        let has_spare = self.has_spare(now);
         for row in self.rows.iter_mut().filter(|row| !row.backlog.queue.is_empty()) {
-            // Behind a limit, no further CONNECT may be sent that could become overdue.
-            let hangs = has_spare
-                && row.backlog.logins.window(now).is_some()
-                && row.backlog.stalled_for(now) >= SILENT_AFTER.as_secs_f64();
-            if hangs || row.is_trial_overdue(now, &self.limits) {
-                row.mark_silent();
-            }
-            row.backlog.pace.refill(self.limits.join_rate, now);
+            row.backlog.pace.refill(self.join_rate, now);
             let leaves = row.backlog.queue.take_abandoned();
-            let is_limited = !leaves && row.backlog.pending_max(now, &self.limits).is_some();
-            while leaves || row.has_capacity(now, &self.limits) {
+            let is_limited = !leaves && row.backlog.pending_max.is_some();
+            while leaves || row.backlog.has_capacity(now) {
                 let Some(ticket) = row.backlog.queue.pop(is_limited, now) else {
                     break;
                 };
@@ -454,7 +444,7 @@ impl RowTable {
         for row in self.listed_mut() {
             row.earn(if row.is_near { near.max(row.weight) } else { weights }, mean, backlog);
         }
-        self.has_parts = self.listed().iter().any(|row| row.ration.applies());
+        self.find_parts();
     }
 
     /// Counts a connection that exists already.
@@ -522,7 +512,8 @@ impl RowTable {
                 own: row.own,
                 pending: row.backlog.clients(),
                 queued: row.backlog.queue.len(),
-                is_silent: row.backlog.silence.is_shown(row.backlog.pending),
+                overdue: row.backlog.silence.overdue(),
+                unanswered_at: ledger.unanswered_at,
                 peers: super::whole(row.peers + row.unresponsive),
                 picks_total: ledger.picks_total,
                 ejections_total: ledger.ejections_total,

@@ -76,8 +76,9 @@ impl Storm {
                 self.joined.push(picked);
             }
             for one in self.pending.iter().filter(|one| now - one.since == SILENT_AFTER) {
-                self.picker.check_silence(one.picked.endpoint, one.since);
+                self.picker.record_unanswered(one.picked.key, one.since);
             }
+            self.picker.review_silence(now);
             self.serve();
             self.picker.check_invariants();
         }
@@ -120,19 +121,46 @@ fn a_storm_leaves_the_endpoints_level_whatever_their_latencies_are() {
     }
 }
 
+impl Storm {
+    /// How many of so many clients, one each 10 ms, go to the first endpoint.
+    fn first_gets_of(&mut self, clients: u32) -> u32 {
+        let before = own(&self.picker)[0];
+        for _ in 0..clients {
+            self.arrive(1);
+            self.pass(Duration::from_millis(10));
+        }
+        own(&self.picker)[0] - before
+    }
+}
+
 #[test]
-fn later_clients_avoid_an_endpoint_that_has_answered_nobody_for_five_seconds_until_it_answers() {
+fn a_silent_endpoint_gets_half_to_an_eighth_of_its_share_until_it_answers() {
+    for (unanswered, expected) in [(1, 40), (2, 20), (3, 10), (9, 10)] {
+        let mut storm = Storm::new(&[None, Some(1), Some(1)], settings());
+        storm.arrive(3 * unanswered);
+        storm.pass(SILENT_AFTER);
+        assert_eq!(storm.first_gets_of(1), 0, "it begins without credit");
+        assert!(storm.first_gets_of(240).abs_diff(expected) <= 1, "{unanswered}");
+        storm.picker.record_late_answer(endpoint(0), storm.now);
+        assert_eq!(storm.first_gets_of(30), 30, "it is the emptiest");
+    }
+}
+
+#[test]
+fn a_stall_of_less_than_five_seconds_leaves_the_endpoints_level() {
     let mut storm = Storm::new(&[Some(8000), Some(10), Some(10)], settings());
     storm.arrive(30);
-    storm.pass(SILENT_AFTER.saturating_sub(Duration::from_millis(1)));
-    storm.arrive(30);
-    assert_eq!(own(&storm.picker), [20; 3], "a shorter stall leaves the endpoints level");
-    storm.pass(Duration::from_millis(1));
-    storm.arrive(30);
-    assert_eq!(own(&storm.picker), [20, 35, 35], "its own clients stay");
-    storm.pass(Duration::from_secs(3));
-    storm.arrive(15);
-    assert_eq!(own(&storm.picker), [35; 3]);
+    storm.pass(Duration::from_millis(4690));
+    assert_eq!(storm.first_gets_of(30), 10);
+}
+
+#[test]
+fn logins_that_are_never_answered_cost_a_healthy_endpoint_nothing_in_a_burst() {
+    let mut storm = Storm::new(&[None, Some(50), Some(50)], settings());
+    storm.arrive(18);
+    storm.pass(SILENT_AFTER);
+    storm.arrive(900);
+    assert!(spread(&own(&storm.picker)) <= 1, "{:?}", own(&storm.picker));
 }
 
 #[test]
@@ -140,41 +168,18 @@ fn a_slow_login_does_not_make_an_endpoint_silent_that_answers_or_refuses_others(
     for is_accepted in [true, false] {
         let now = Instant::now();
         let mut picker = picker_of(1, settings(), now);
-        picker.pick(now, &from(1)).unwrap();
+        let slow = picker.pick(now, &from(1)).unwrap();
         let other = picker.pick(now, &from(1)).unwrap();
+        assert!(picker.record_unanswered(slow.key, now));
         let later = now + Duration::from_secs(1);
         if is_accepted {
             picker.established(other.key, later);
         } else {
             picker.suspected(other.key, ConnectFailure::ClosedBeforeConnack, later);
         }
-        assert!(!picker.check_silence(endpoint(0), now), "{is_accepted}");
+        assert!(!picker.record_unanswered(slow.key, now));
+        assert_eq!(picker.review_silence(later), None, "{is_accepted}");
     }
-}
-
-#[test]
-fn a_silent_endpoint_without_a_connect_to_answer_gets_one_client() {
-    let now = Instant::now();
-    let mut picker = picker_of(2, settings(), now);
-    let left = picker.pick(now, &from(1)).unwrap();
-    let is_avoided = |picker: &mut Picker| {
-        let next = [0; 2].map(|_| picker.pick(now, &from(1)).unwrap());
-        for one in &next {
-            picker.release(one.key, true);
-        }
-        next.iter().all(|picked| picked.endpoint != left.endpoint)
-    };
-    assert!(picker.begin_watch(left.key) && !picker.begin_watch(left.key));
-    picker.release(left.key, true);
-    assert!(!is_avoided(&mut picker));
-    assert!(picker.check_silence(left.endpoint, now), "although its client has given up");
-    assert!(is_avoided(&mut picker));
-    picker.end_watch(left.endpoint, None);
-    let mut next: Vec<_> = (0..10).map(|_| picker.pick(now, &from(1)).unwrap()).collect();
-    next.retain(|one| one.endpoint == left.endpoint);
-    assert_eq!(next.len(), 1);
-    picker.established(next[0].key, now);
-    assert!(!is_avoided(&mut picker));
 }
 
 #[test]
@@ -189,41 +194,39 @@ fn a_silent_endpoint_comes_before_the_other_last_resorts() {
 }
 
 #[test]
-fn last_attempts_go_round_the_endpoints_that_close_and_reach_a_backup() {
-    let mut now = Instant::now();
-    let mut picker = picker_of(0, settings(), now);
-    picker.set_endpoints(&[
-        listing(0),
-        listing(1),
-        listing(2),
-        Listing { priority: 1, ..listing(3) },
-    ]);
-    let mut tried = Vec::new();
-    for _ in 0..6 {
-        let mut excluded = picker.closing_endpoints(&[endpoint(0)]);
-        excluded.push(endpoint(0));
-        let next = picker.pick(now, &PickRequest { excluded: &excluded, ..from(1) }).unwrap();
-        now += Duration::from_millis(1);
-        picker.suspected(next.key, ConnectFailure::ClosedBeforeConnack, now);
-        tried.push(index_of(next.endpoint));
+fn a_backup_gets_what_silent_endpoints_do_not_only_when_all_are_silent() {
+    for (second, expected) in [(Some(1), 0), (None, 140)] {
+        let mut storm = Storm::new(&[None, second, Some(1)], settings());
+        storm.picker.set_endpoints(&[
+            listing(0),
+            listing(1),
+            Listing { priority: 1, ..listing(2) },
+        ]);
+        storm.arrive(6);
+        storm.pass(SILENT_AFTER);
+        storm.first_gets_of(160);
+        assert!(own(&storm.picker)[2].abs_diff(expected) <= 2, "{:?}", own(&storm.picker));
     }
-    assert_eq!(tried, [1, 2, 3, 1, 2, 3]);
 }
 
 #[test]
-fn a_login_that_is_never_answered_costs_a_healthy_endpoint_ten_seconds_and_a_hang_few_clients() {
-    // Clients that wait at the first endpoint, whether it answers others, and how many of 100 later ones it gets.
-    for (waiting, answers, expected) in [(1, true, 50), (1, false, 1), (5, false, 0)] {
-        let mut storm = Storm::new(&[None, Some(1)], settings());
-        storm.arrive(2 * waiting);
-        storm.pass(Duration::from_secs(15));
-        storm.picker.review_silence(storm.now);
-        storm.latencies[0] = answers.then_some(Duration::from_millis(1));
-        for _ in 0..100 {
-            storm.arrive(1);
-            storm.pass(Duration::from_millis(10));
-        }
-        assert_eq!(own(&storm.picker)[0] - waiting, expected, "{waiting}, {answers}");
+fn retries_go_round_the_endpoints_that_refuse_and_pass_over_a_silent_one() {
+    let mut storm = Storm::new(&[None; 5], settings());
+    let hung = PickRequest { excluded: &[0, 1, 2, 3].map(endpoint), ..from(1) };
+    let hung = storm.picker.pick(storm.now, &hung).unwrap();
+    storm.track(hung);
+    storm.pass(SILENT_AFTER);
+    let Storm { mut picker, now, .. } = storm;
+    for _ in 0..3 {
+        let mut tried = [0; 3].map(|_| {
+            let mut excluded = vec![endpoint(0)];
+            picker.aim_retry(&mut excluded);
+            let next = picker.pick(now, &PickRequest { excluded: &excluded, ..from(1) }).unwrap();
+            picker.suspected(next.key, ConnectFailure::ConnackUnavailable(0x97), now);
+            index_of(next.endpoint)
+        });
+        tried.sort_unstable();
+        assert_eq!(tried, [1, 2, 3]);
     }
 }
 
@@ -234,6 +237,7 @@ fn clients_that_queue_for_a_silent_endpoint_choose_again() {
     storm.arrive(20);
     storm.pass(SILENT_AFTER);
     assert_eq!(own(&storm.picker), [4, 16]);
+    assert_eq!(storm.first_gets_of(100), 0, "no client queues behind CONNECTs that hang");
 }
 
 #[test]
@@ -266,60 +270,11 @@ fn clients_queued_for_a_closed_endpoint_choose_again() {
 }
 
 #[test]
-fn an_endpoint_on_trial_is_waited_for_and_not_passed_over() {
-    let mut storm = Storm::new(&[Some(50), Some(50), Some(50)], settings());
+fn an_endpoint_on_trial_gets_its_share_at_once() {
+    let mut storm = Storm::new(&[Some(700), Some(5), Some(5)], settings());
     set_first_eligibility(&mut storm.picker, Eligibility::Trial);
     storm.arrive(300);
-    let on_trial = |storm: &Storm| {
-        let pending = storm.pending.iter();
-        pending.filter(|one| one.picked.endpoint == endpoint(0)).count()
-    };
-    assert_eq!(on_trial(&storm), 1, "one at a time");
-    storm.pass(Duration::from_millis(60));
-    set_first_eligibility(&mut storm.picker, Eligibility::Open);
-    storm.pass(Duration::from_secs(2));
-    assert_eq!(own(&storm.picker), [100, 100, 100]);
-}
-
-#[test]
-fn an_endpoint_that_is_expected_to_work_keeps_its_share_while_its_first_answer_is_slow() {
-    let mut storm = Storm::new(&[Some(700), Some(5), Some(5)], settings());
-    set_first_eligibility(&mut storm.picker, Eligibility::Expected);
-    storm.arrive(300);
-    storm.pass(Duration::from_millis(710));
-    set_first_eligibility(&mut storm.picker, Eligibility::Open);
-    storm.pass(Duration::from_secs(5));
-    assert_eq!((own(&storm.picker), storm.joined.len()), (vec![100, 100, 100], 300));
-}
-
-#[test]
-fn an_endpoint_on_trial_gets_its_share_when_all_logins_are_slow() {
-    for eligibility in [Eligibility::Trial, Eligibility::Expected] {
-        let mut storm = Storm::new(&[Some(4000); 3], settings());
-        set_first_eligibility(&mut storm.picker, eligibility);
-        storm.arrive(300);
-        storm.pass(Duration::from_millis(4510));
-        assert_eq!(
-            (own(&storm.picker), storm.joined.len()),
-            (vec![100; 3], 300),
-            "{eligibility:?}"
-        );
-    }
-}
-
-#[test]
-fn an_endpoint_on_trial_that_hangs_holds_one_client() {
-    for (has_answered, wait_ms) in [(true, 100), (false, 1000)] {
-        let mut storm = Storm::new(&[Some(5); 3], settings());
-        storm.arrive(if has_answered { 3 } else { 0 });
-        storm.pass(Duration::from_millis(10));
-        storm.joined.clear();
-        storm.latencies[0] = None;
-        set_first_eligibility(&mut storm.picker, Eligibility::Trial);
-        storm.arrive(300);
-        storm.pass(Duration::from_millis(wait_ms + 50));
-        assert_eq!(storm.joined.len(), 299, "{has_answered}");
-    }
+    assert_eq!((own(&storm.picker), storm.waiting.len()), (vec![100; 3], 0));
 }
 
 /// Two endpoints with 500 clients each, and a third that has just joined.

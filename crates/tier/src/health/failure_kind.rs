@@ -11,8 +11,10 @@ pub enum FailureKind {
     NotListening,
     /// Its MQTT port is open, and the API that is probed is not.
     ApiClosed,
-    /// It accepts the connection, and closes it without a CONNACK.
+    /// It accepts the connection, and closes it without reading. Earlier releases also send this for the next kind.
     Closes,
+    /// It reads the CONNECT, and closes without a CONNACK.
+    ClosesAfterConnect,
     /// It answers that it is full or busy.
     Full,
     /// It answers that clients connect too fast.
@@ -27,7 +29,8 @@ impl From<ConnectFailure> for FailureKind {
     fn from(failure: ConnectFailure) -> Self {
         match failure {
             ConnectFailure::Refused => Self::NotListening,
-            ConnectFailure::ClosedBeforeConnack => Self::Closes,
+            ConnectFailure::ClosedUnread => Self::Closes,
+            ConnectFailure::ClosedBeforeConnack => Self::ClosesAfterConnect,
             ConnectFailure::ConnackUnavailable(CONNECTION_RATE_EXCEEDED) => Self::RateExceeded,
             ConnectFailure::ConnackUnavailable(code) if !is_evacuation(code) => Self::Full,
             _ => Self::Other,

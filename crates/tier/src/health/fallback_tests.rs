@@ -296,7 +296,7 @@ fn a_client_is_suspected_if_any_broker_has_read_its_connect() {
         (&[Refused, DialTimeout, ConnackUnavailable(0x9c)], Unreachable, false),
         (&[Refused, ClosedBeforeConnack], Failed, false),
         (&[ConnackTimeout], Failed, false),
-        (&[ConnackUnavailable(0x97)], Failed, false),
+        (&[ConnackUnavailable(0x97)], Failed, true),
         (&[ClosedBeforeConnack, ConnackUnavailable(0x89)], Failed, true),
     ] {
         let each = || failures.iter().copied();

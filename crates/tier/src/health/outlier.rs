@@ -1,5 +1,6 @@
 //! Outlier detection: ejects an endpoint for a while when clients' attempts fail on it, even if its probes succeed. A broker at its
-//! connection limit accepts and closes, so probes succeed and least connections would send it all clients.
+//! connection limit accepts and closes, so probes succeed and least connections would send it all clients. Most failures
+//! arrive here only after another broker has accepted the same client: see [`ConnectFailure::blames_at_once`].
 //!
 //! In -> (failures in a row) -> Ejected -> (time) -> Trial -> (success) In | (failure) Ejected, twice as long. An ejected endpoint is still
 //! tried as a last resort, and a success then ends the ejection. A trial to which no client comes is ended by probes, and leads to Untried.
@@ -13,9 +14,6 @@ use crate::backoff;
 use crate::event::{ClientKey, ConnectFailure};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
-
-/// A client that disconnects after `connack_timeout` divided by this (1 s by default) has waited long enough to count against the broker.
-pub const CONNACK_TIMEOUT_DIVISOR: u32 = 5;
 
 /// `pools.NAME.outlier`: passive ejection.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -79,9 +77,9 @@ pub enum OutlierPhase {
         /// When the trial begins.
         until: Instant,
     },
-    /// Half-open: takes one connection at a time, and the next result decides.
+    /// Half-open: takes connections, and the next result decides.
     Trial,
-    /// Probes have ended the trial, so it counts as healthy. Its first client still comes alone, and decides as on trial.
+    /// Probes have ended the trial, so it counts as healthy. Its first client still decides as on trial.
     Untried,
 }
 
@@ -100,10 +98,6 @@ enum Recovery {
 pub struct OutlierContext {
     /// Failed attempts since the last success, as the picker counts them.
     pub failures_in_row: u32,
-    /// The last success on any *other* endpoint.
-    pub others_succeeded: Option<Instant>,
-    /// The minimum time that an attempt has taken when it is reported as a time-out.
-    pub timeout_min: Duration,
     /// `ejected_share_max` allows another ejection, and another endpoint is eligible.
     pub may_eject: bool,
     /// The client whose attempt failed, if it is known.
@@ -143,11 +137,6 @@ impl Outlier {
     /// Whether a client that tried it caused the last ejection.
     pub const fn has_failed_trial(&self) -> bool {
         self.has_failed_trial
-    }
-
-    /// Whether its trial is expected to succeed, because the failure was seen to be over.
-    pub fn has_recovered(&self) -> bool {
-        self.recovery == Recovery::Seen
     }
 
     const fn awaits_client(&self) -> bool {
@@ -197,9 +186,6 @@ impl Outlier {
         if !enough || !context.may_eject {
             return false;
         }
-        if failure.is_slowness() && !self.others_are_quicker(context) {
-            return false;
-        }
         self.eject(failure, settings, now, rng);
         true
     }
@@ -226,15 +212,6 @@ impl Outlier {
         self.failures.push_back((now, client));
     }
 
-    /// Whether another endpoint replied while the first of these attempts waited. If none did, all are slow, and an ejection does not help.
-    fn others_are_quicker(&self, context: &OutlierContext) -> bool {
-        let (Some((first, _)), Some(success)) = (self.failures.front(), context.others_succeeded)
-        else {
-            return false;
-        };
-        success + context.timeout_min > *first
-    }
-
     fn eject(
         &mut self,
         failure: ConnectFailure,
@@ -247,7 +224,7 @@ impl Outlier {
         self.ejection = backoff::jittered(wait, rng).min(settings.ejection_max);
         self.has_failed_trial = self.awaits_client();
         self.cause = Some(failure);
-        if self.has_recovered() {
+        if self.recovery == Recovery::Seen {
             self.recovery = Recovery::Disproved;
         }
         self.why = if self.has_failed_trial {
@@ -381,8 +358,6 @@ mod tests {
                 settings: OutlierSettings { failures: 3, ..OutlierSettings::default() },
                 context: OutlierContext {
                     failures_in_row: 0,
-                    others_succeeded: None,
-                    timeout_min: Duration::from_secs(4),
                     may_eject: true,
                     client: None,
                     is_down_for_peers: false,
@@ -476,20 +451,6 @@ mod tests {
             for _ in 0..100 {
                 assert!(!fixture.fail(0.0, failure));
             }
-        }
-    }
-
-    #[test]
-    fn slowness_ejects_only_when_another_endpoint_answered_meanwhile() {
-        for (others, expected) in
-            [(None, false), (Some(10.0), false), (Some(15.5), true), (Some(20.1), true)]
-        {
-            let mut fixture = Fixture::new();
-            fixture.context.others_succeeded = others.map(|seconds| fixture.at(seconds));
-            fixture.fail(19.8, ConnectFailure::ConnackTimeout);
-            fixture.fail(19.9, ConnectFailure::ConnackTimeout);
-            fixture.context.timeout_min = Duration::from_secs(5);
-            assert_eq!(fixture.fail(20.2, ConnectFailure::ConnackTimeout), expected, "{others:?}");
         }
     }
 

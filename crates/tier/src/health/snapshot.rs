@@ -27,6 +27,7 @@ pub struct PoolSnapshot {
 
 /// One endpoint in a snapshot.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent findings")]
 pub struct EndpointSnapshot {
     /// The target from discovery, with the operators' changes.
     pub target: Target,
@@ -61,7 +62,9 @@ pub struct EndpointSnapshot {
     pub last_resort: bool,
     /// It is half-open, and answers no client; see [`SILENT_AFTER`](crate::balance::SILENT_AFTER).
     pub is_silent: bool,
-    /// How the picker uses it, where that does not follow from the state: on trial, and before its first probe has ended.
+    /// It is silent, but accepts the login of its probe. Perhaps it only leaves a few clients unanswered.
+    pub is_silence_disputed: bool,
+    /// How the picker uses it, where that does not follow from the state: after a trial, and before its first probe has ended.
     pub used_as: Option<Eligibility>,
     /// Response time of the last successful probe.
     pub latency: Option<Duration>,
@@ -89,6 +92,7 @@ impl EndpointSnapshot {
             evacuating_for_peers: 0,
             last_resort: false,
             is_silent: false,
+            is_silence_disputed: false,
             used_as: None,
             latency: None,
             share: ShareFactor::WHOLE,
@@ -204,8 +208,8 @@ pub enum EndpointState {
     /// Healthy, but slower, busier or more loaded than the others, so it gets fewer new connections; or a last resort with only its port
     /// open, or outside its cluster.
     Degraded,
-    /// On trial after an ejection, or reported as down by most other members: one pending connection at a time. Or silent: its unanswered
-    /// CONNECTs are the trial.
+    /// On trial after an ejection, or reported as down by most other members: one failure ejects it. Or silent, so that it gets
+    /// fewer new connections.
     HalfOpen,
     /// Takes no new connections and keeps the existing ones, because of an operator or an evacuation.
     Draining,

@@ -3,7 +3,7 @@
 //! A client id alone does not tell: it may be empty, or change with each try. Nor does an address, which many clients may share. So two
 //! requests are from one client unless `Entry::is_other_client` finds a proof against it.
 
-use crate::event::{ClientKey, ConnectFailure, is_evacuation};
+use crate::event::{ClientKey, ConnectFailure};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -52,12 +52,11 @@ pub enum UnservedCause {
 impl UnservedCause {
     /// The cause for a client whose attempts had these failures, or that got no endpoint to try.
     pub fn of(mut failures: impl Iterator<Item = ConnectFailure>) -> Self {
-        let depends_on_client = |failure| match failure {
-            // A quota may be that of one user.
-            ConnectFailure::ConnackUnavailable(code) => !is_evacuation(code),
-            failure => failure.may_be_the_clients_fault(),
-        };
-        if failures.any(depends_on_client) { Self::Failed } else { Self::Unreachable }
+        if failures.any(ConnectFailure::may_be_the_clients_fault) {
+            Self::Failed
+        } else {
+            Self::Unreachable
+        }
     }
 }
 

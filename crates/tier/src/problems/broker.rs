@@ -31,7 +31,8 @@ fn failure_of(view: &BrokerCondition) -> Option<FailureKind> {
     of_clients.map(|failures| failures.kind).or(view.failure)
 }
 
-/// Whether it turns new clients away and serves those that it has. At their limit of connections, brokers accept and close.
+/// Whether it turns new clients away and serves those that it has. At their limit of connections, brokers close without reading.
+/// One that reads the CONNECT first may have a broken login instead.
 fn is_at_limit(view: &BrokerCondition) -> bool {
     match failure_of(view) {
         Some(FailureKind::Full | FailureKind::RateExceeded) => true,

@@ -7,7 +7,7 @@ use super::broker::{BrokerFault, TierBroker, grouped, take_faults};
 use super::clients::are_too_many_to_be_retired;
 use super::facts::{BrokerCondition, ClientFailures, MemberFacts, PoolCondition};
 use super::problem::{Problem, ProblemCause, Severity, is_young};
-use super::storm::WAITING_MIN;
+use super::storm::{self, WAITING_MIN};
 use super::wording::{at_least, distinct, examples, sentence};
 use crate::health::failure_kind::FailureKind;
 use crate::health::service::SettingsProof;
@@ -27,7 +27,7 @@ const REFUSING_MS: u64 = 5000;
 /// The brokers of a pool need not begin to refuse at once, but within this time.
 const FAILING_OVER_MS: u64 = 30_000;
 
-const OWN_LIMITS: &str = "raise the broker's limit of connections or of their rate (EMQX: max_connections, max_conn_rate), or add a broker";
+const OWN_LIMITS: &str = "raise the broker's limit of connections or of their rate (EMQX: max_connections, max_conn_rate), or add a broker; if only some clients are refused, look for a quota or a licence";
 
 /// A pool on all members that have it.
 struct TierPool<'f> {
@@ -97,9 +97,10 @@ impl<'f> TierPool<'f> {
         let down = self.faults(TierBroker::down);
         let hangs = down.iter().any(|fault| fault.broker.may_hang() && is_young(fault.for_s));
         if let Some(blocked) = self.blocked().filter(|_| !hangs || self.is_all_out(&down)) {
-            return vec![blocked];
+            return [Some(blocked), self.logins_time_out()].into_iter().flatten().collect();
         }
         let mut found = vec![self.down(&down), self.logins_refused(), self.full(), self.storm()];
+        found.push(self.logins_time_out());
         if !hangs {
             found.extend(self.weaknesses());
         }
@@ -110,8 +111,13 @@ impl<'f> TierPool<'f> {
     /// A broker that has never been up has had no clients to cut. DNS lists a new one before it listens.
     fn down(&self, down: &[BrokerFault<'_>]) -> Option<Problem> {
         let has_cut_clients = down.iter().any(|fault| !fault.broker.was_never_up());
-        let others =
-            if down.len() < self.brokers.len() { "; new clients go to the others" } else { "" };
+        let others = if down.len() == self.brokers.len() {
+            ""
+        } else if down.iter().any(|fault| fault.broker.has(EndpointState::HalfOpen)) {
+            "; most new clients go to the others"
+        } else {
+            "; new clients go to the others"
+        };
         let remedy = if down.iter().all(|fault| fault.broker.fails_as(FailureKind::NotListening)) {
             if has_cut_clients { "start it" } else { "start it, unless it is starting" }
         } else {
@@ -286,15 +292,17 @@ impl<'f> TierPool<'f> {
         };
         let of_members = self.views.iter().filter_map(|(_, pool)| pool.blocked.as_ref());
         let failures = of_members.chain(of_all).find(is_current)?;
+        let is_closed =
+            matches!(failures.kind, FailureKind::Closes | FailureKind::ClosesAfterConnect);
+        let proof = self.proof_of_failing();
+        // Some brokers close at a wrong password.
+        if is_closed && self.has_connections() && proof == SettingsProof::Untried {
+            return None;
+        }
         let is_full = match failures.kind {
             FailureKind::RateExceeded => true,
             FailureKind::Full => self.has_connections(),
-            FailureKind::Closes if self.has_connections() => match self.proof_of_failing() {
-                SettingsProof::Accepted => true,
-                // Some brokers close at a wrong password.
-                SettingsProof::Untried => return None,
-                SettingsProof::Doubted => false,
-            },
+            FailureKind::Closes => self.has_connections() && proof == SettingsProof::Accepted,
             _ => false,
         };
         let (level, consequence) = self.consequence("");
@@ -369,6 +377,14 @@ impl<'f> TierPool<'f> {
         );
         let problem = Problem::new(ProblemCause::LoginsRefused, level, text, &advice);
         Some(problem.seen_by(refused.iter().map(|(_, member, _)| *member)))
+    }
+
+    fn logins_time_out(&self) -> Option<Problem> {
+        let failing =
+            self.views.iter().filter_map(|(member, pool)| Some((*member, pool.failing_logins?)));
+        let brokers =
+            self.in_use().filter(|broker| broker.views.iter().any(|(_, view)| is_open(view)));
+        storm::logins_time_out(self.name, &failing.collect::<Vec<_>>(), brokers.count())
     }
 
     fn full(&self) -> Option<Problem> {

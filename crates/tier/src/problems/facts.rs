@@ -5,6 +5,7 @@ use super::routing::RoutingFinding;
 use crate::health::failure_kind::FailureKind;
 use crate::health::service::SettingsProof;
 use crate::health::snapshot::EndpointState;
+use crate::joining::logins::FailingLogins;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -50,6 +51,8 @@ pub struct PoolCondition {
     pub discovery_error: Option<(String, String)>,
     /// Why `empty_vanished_after` does not empty the brokers that have left DNS.
     pub vanished_obstacle: Option<String>,
+    /// Most of its logins keep failing after a wait.
+    pub failing_logins: Option<FailingLogins>,
     /// Clients that wait for `admission`.
     pub waiting: u64,
     /// Milliseconds since a broker last accepted a client.
@@ -89,7 +92,7 @@ pub struct BrokerCondition {
     pub is_drained: bool,
     /// It is at `max_connections`.
     pub is_full: bool,
-    /// It has left its CONNECTs unanswered, and is a last resort until it answers.
+    /// It leaves its clients unanswered at present, and accepts no probe's login.
     pub is_silent: bool,
     /// Its connections over the tier.
     pub connections: u64,
@@ -212,7 +215,7 @@ pub struct ClientCondition {
     pub answered_per_second: u64,
     /// Clients in a long queue for their TLS handshakes now.
     pub awaiting_handshake: u64,
-    /// Clients of brokers whose unanswered CONNECTs are limited now.
+    /// Clients of brokers that have a long queue for `pending_max`.
     pub awaiting_login: u64,
     /// Connections that got no broker, by close reason.
     pub refusals: Vec<RefusalCount>,

@@ -54,6 +54,8 @@ pub enum ProblemCause {
     PoolBlocked,
     /// Brokers answer every CONNECT with a refusal.
     LoginsRefused,
+    /// Most logins of a pool fail after a wait: their clients give up, or are refused late.
+    LoginsTimeOut,
     /// All brokers of a pool are at a limit, that of the pool or their own.
     PoolFull,
     /// A certificate is not valid.
@@ -166,6 +168,7 @@ impl Problem {
             C::NoBroker
             | C::PoolBlocked
             | C::LoginsRefused
+            | C::LoginsTimeOut
             | C::PoolFull
             | C::BrokersSplit
             | C::RoutingProbeRefused

@@ -1,7 +1,8 @@
-//! The problem of a storm: more clients connect than the workers can sign for, or the brokers can log in.
+//! The problems of a storm: more clients connect than the workers can sign for, or the brokers can log in.
 
 use super::facts::MemberFacts;
 use super::problem::{Problem, ProblemCause, Severity};
+use crate::joining::logins::{FailingLogins, WINDOW_S};
 
 /// Waiting clients that count as a storm. A few always wait during the handshakes of others.
 pub(super) const WAITING_MIN: u64 = 20;
@@ -34,6 +35,30 @@ pub(super) fn problem(members: &[&MemberFacts]) -> Option<Problem> {
     Some(problem.seen_by(members.iter().filter(has_waiting).map(|member| member.name.as_str())))
 }
 
+/// `failing`: the members at which most logins of the pool keep failing.
+pub(super) fn logins_time_out(
+    pool: &str,
+    failing: &[(&str, FailingLogins)],
+    brokers: usize,
+) -> Option<Problem> {
+    let all = || failing.iter().map(|(_, logins)| logins);
+    let busiest = all().max_by_key(|logins| logins.failed)?;
+    let failed = all().map(|logins| logins.failed).fold(0, u64::saturating_add);
+    let accepted = all().map(|logins| logins.accepted).fold(0, u64::saturating_add);
+    let text = format!(
+        "most logins of pool {pool} fail after about {} s: {failed} failed and {accepted} succeeded in the last {WINDOW_S} s",
+        busiest.after_ms.saturating_add(500) / 1000
+    );
+    let limit = busiest.advised_pending_max(brokers);
+    let limit = limit.map_or_else(String::new, |max| format!(" or `pending_max = {max}`"));
+    let advice = format!(
+        "look at what checks the logins; set `admission`{limit} in the pool, which helps only if logins wait in a queue, \
+         and works best when it is set before a storm"
+    );
+    let problem = Problem::new(ProblemCause::LoginsTimeOut, Severity::Error, text, &advice);
+    Some(problem.seen_by(failing.iter().map(|(member, _)| *member)).lasting(Some(busiest.for_s)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -61,5 +86,25 @@ mod tests {
             text(&[(0, 700)]).unwrap(),
             "700 clients wait for the brokers to log them in, and 60 get in each second"
         );
+    }
+
+    #[test]
+    fn failing_logins_name_the_settings_and_a_limit_only_if_one_is_known() {
+        let advice = |accepted_most| {
+            let logins = FailingLogins {
+                failed: 400,
+                accepted: 3,
+                after_ms: 4900,
+                accepted_most,
+                for_s: 30,
+            };
+            let problem = logins_time_out("p", &[("a", logins), ("b", logins)], 2).unwrap();
+            let expected = "most logins of pool p fail after about 5 s: 800 failed and 6 succeeded in the last 10 s";
+            assert_eq!(problem.text, expected);
+            problem.advice
+        };
+        assert!(advice(100).contains("`admission` or `pending_max = 25`"));
+        assert!(advice(7).contains("`admission` in the pool"));
+        assert_eq!(logins_time_out("p", &[], 2), None);
     }
 }

@@ -439,7 +439,7 @@ impl World {
         self.retry_waiting(instance);
     }
 
-    /// Like `relay::connect::wait`, for a client whose endpoint hangs.
+    /// Like `relay::connect::attempt`, for a client whose endpoint hangs.
     fn wait_for_answer(&mut self, at: usize, serial: u64) {
         let timeout = self.setup.connack_timeout;
         let Some(connection) = self.clients.get(at, serial) else {
@@ -451,11 +451,10 @@ impl World {
         }
         if waited >= SILENT_AFTER && !std::mem::replace(&mut connection.is_overdue, true) {
             let instance = connection.instance;
-            let id = endpoint(connection.endpoint);
+            let key = connection.key;
             self.clients.overdue += 1;
-            if let Some((process, now)) = self.process(instance)
-                && process.picker.check_silence(id, now.checked_sub(waited).unwrap_or(now))
-            {
+            if let Some((process, now)) = self.process(instance) {
+                process.picker.record_unanswered(key, now.checked_sub(waited).unwrap_or(now));
                 process.tick(now);
                 self.retry_waiting(instance);
             }

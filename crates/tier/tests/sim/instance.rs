@@ -106,8 +106,6 @@ impl Instance {
             name: POOL.to_owned(),
             thresholds: setup.thresholds,
             outlier: setup.outlier,
-            connect_timeout: Duration::from_secs(2),
-            connack_timeout: setup.connack_timeout,
         };
         let generation = self.clock.wall_ms(now) * 1_000_000;
         let own_record = OwnRecord::new(

@@ -6,7 +6,7 @@
 //! Reading order: `world` (the event loop) with `queue`, `clock`, `network` and `watch`; `instance` (one process); `messaging` (messages
 //! between members); `clients`, `faults`, `invariants`, `links`. Then the tests: `scenarios` (the acceptance numbers of the design),
 //! `storms`, `bans`, `wills`, `slowness`, `zones`, `floor` (generated arrivals, beside other balancers) and `fuzz` (random faults). `name`
-//! has a model of its own, with resolvers, and so have `hellos` and `logins`, the storms of impatient clients. `routing` has generated
+//! has a model of its own, with resolvers, and so has `hellos`, the storm of impatient TLS clients. `routing` has generated
 //! splits of the brokers' cluster.
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test -p tidegate-tier --test sim fuzz` replays one seed; `TIDEGATE_SIM_SEEDS=5000` runs more seeds, and
@@ -23,7 +23,6 @@ mod hellos;
 mod instance;
 mod invariants;
 mod links;
-mod logins;
 mod messaging;
 mod name;
 mod network;

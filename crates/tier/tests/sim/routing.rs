@@ -110,8 +110,6 @@ impl Member {
             name: "emqx".into(),
             thresholds: Thresholds { rise: 2, fall: 3 },
             outlier: OutlierSettings::default(),
-            connect_timeout: Duration::from_secs(2),
-            connack_timeout: Duration::from_secs(5),
         };
         let mut pool = PoolState::new(settings, 1);
         pool.apply(

@@ -26,17 +26,16 @@ where
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_endpoint_that_never_answers_gets_the_clients_of_five_seconds_and_is_not_ejected() {
+async fn an_endpoint_that_never_answers_gets_an_eighth_of_its_share_after_five_seconds_and_is_not_ejected()
+ {
     let fixture = Fixture::up(3, settings()).await;
     let wait = |slot: Slot| async move {
-        let sent_at = Instant::now();
-        tokio::time::sleep(Duration::from_secs(5)).await;
-        assert!(slot.check_silence(sent_at));
+        slot.record_unanswered(Instant::now());
         Some(slot)
     };
     run(&fixture, wait).await;
     let traffic = fixture.pool.report().remove(0).traffic;
-    assert!(traffic.picks_total.abs_diff(2500 / 3) <= 2, "{}", traffic.picks_total);
+    assert!(traffic.picks_total.abs_diff(2500 / 3 + 12_500 / 24) <= 5, "{}", traffic.picks_total);
     assert_eq!(traffic.ejections_total, 0);
 }
 

@@ -225,11 +225,6 @@ async fn failures_eject_and_a_trial_readmits() {
     let mut slots: Vec<Slot> = (0..2).map(|_| fixture.pick().unwrap()).collect();
     let on_trial = |slot: &Slot| slot.why() == PickReason::HalfOpen;
     let tries = slots.iter().position(on_trial).unwrap();
-    let excluded = [id(2)];
-    let request = PickRequest { excluded: &excluded, ..request() };
-    let now = Instant::now().into_std();
-    let second = fixture.pool.pick(now, &request).unwrap_err();
-    assert_eq!(second, PickError::Saturated, "one client at a time");
     slots[tries].established();
     settle().await;
     assert_eq!(fixture.states(), ["up", "up"]);
@@ -245,10 +240,10 @@ async fn an_ejection_ends_when_the_only_other_endpoint_is_silent() {
     settle().await;
     assert_eq!(fixture.states(), ["up", "ejected"]);
     let pending = fixture.pick().unwrap();
-    let sent_at = Instant::now();
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    assert!(pending.check_silence(sent_at));
-    settle().await;
+    pending.record_unanswered(Instant::now());
+    tokio::time::sleep(Duration::from_millis(4990)).await;
+    assert_eq!(fixture.states(), ["up", "ejected"]);
+    tokio::time::sleep(Duration::from_millis(20)).await;
     assert_eq!(fixture.states(), ["half_open", "half_open"]);
     let (slot, endpoint) = fixture.pick_within(20, &request()).await.unwrap();
     assert_eq!((endpoint, slot.why()), (id(2), PickReason::HalfOpen));

@@ -1,8 +1,7 @@
 //! Ends the hold of a client that comes back after a planned close. See [`tidegate_tier::wills`] for the rule.
 
-use super::attempt::KeepAlive;
+use super::dialer::{FoundBroker, KeepAlive};
 use super::pending_client::JoinRefusal;
-use super::search::FoundBroker;
 use crate::relay::connection::{Connection, ConnectionOrigin};
 use crate::relay::context::ListenerContext;
 use crate::relay::guard::ConnectionGuard;
@@ -24,17 +23,7 @@ pub(crate) struct ComebackState(Mutex<Option<Recognition>>);
 impl ComebackState {
     /// Ends the client's hold before its CONNECT goes on, because a broker would take that for a takeover and publish the will. Returns the
     /// time that this took. A CONNECT without a will never waits, and none waits twice.
-    pub(crate) async fn release(
-        &self,
-        context: &ListenerContext,
-        connection: &Connection,
-    ) -> Duration {
-        let sleep_until = |at| connection.waker.sleep_until(at);
-        self.release_with(&context.wills, &context.origin, connection, sleep_until).await
-    }
-
-    /// The same with the caller's timer.
-    pub(crate) async fn release_with<S: Future<Output = ()>>(
+    pub(crate) async fn release<S: Future<Output = ()>>(
         &self,
         wills: &Wills,
         origin: &ConnectionOrigin,
@@ -107,9 +96,9 @@ impl ComebackState {
     }
 
     /// Reports the outcome of the search for a broker, and explains a will that is gone.
-    pub(crate) fn conclude(
+    pub(crate) fn conclude<L>(
         self,
-        outcome: &mut Result<FoundBroker, JoinRefusal>,
+        outcome: &mut Result<FoundBroker<L>, JoinRefusal>,
         guard: &ConnectionGuard,
     ) {
         let ListenerContext { wills, origin, parse_mqtt, .. } = &*guard.context;

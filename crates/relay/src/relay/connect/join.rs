@@ -1,56 +1,53 @@
 //! Joins a client to a broker. The client gets one CONNACK, however many brokers were tried.
 
-use super::attempt::{Attempt, BrokerAnswer, BrokerVerdict, KeepAlive};
 use super::comeback::ComebackState;
-use super::departure::client_gone;
-use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient, Progress};
-use super::search::{BrokerSearch, FoundBroker};
-use crate::relay::context::ListenerContext;
+use super::dialer::{BrokerAnswer, BrokerVerdict, ClientEnd, FoundBroker, KeepAlive};
+use super::joining::{Joining, Progress};
+use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
+use super::search::BrokerSearch;
+use super::sockets::{SocketDialer, SocketLink};
 use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::direction::DisconnectHint;
 use crate::relay::forward::packets::PacketLimiter;
 use crate::relay::forward::position::Boundaries;
+use crate::relay::forward::stream::Stream;
 use crate::relay::forward::{JoinedStreams, idle};
 use crate::relay::guard::ConnectionGuard;
-use std::future::poll_fn;
+use crate::relay::settings::WithoutBroker;
+use std::future::{pending, poll_fn};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
-use std::time::Duration;
-use tidegate_brokers::pool::fallback::BrokerRequest;
 use tidegate_runtime::close_reason::CloseReason;
-use tidegate_tier::event::ClientKey;
-use tidegate_tier::health::unserved::{REJECTION_DELAY, UnservedCause, is_rejected};
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{self, Framer};
 use tokio::time::Instant;
 
-/// Time between searches for a client without a broker, in a pool that has a fallback.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Limit of what a client may send between its CONNECT and the CONNACK. Beyond that it is not read, so its end is not detected.
+const LEFTOVER_BYTES_MAX: usize = 64 * 1024;
+
+pub(crate) type JoinedBroker = FoundBroker<Stream>;
 
 pub(crate) async fn join(
     client: &mut PendingClient,
     guard: &mut ConnectionGuard,
     comeback: &ComebackState,
-) -> Result<FoundBroker, JoinRefusal> {
+) -> Result<JoinedBroker, JoinRefusal> {
     let started = Instant::now();
     let context = Arc::clone(&guard.context);
     let connection = Arc::clone(&guard.connection);
     let (peer, local) = (client.peer, client.local);
     let PendingClient { stream, pool, proxy_tlvs, tls, connect_info, upgrade, leftover, .. } =
         client;
+    let connect_info = connect_info.as_ref();
     let mut early = Vec::new();
     if connect_info.is_none() {
         std::mem::swap(&mut early, leftover);
     }
-    let progress = Progress::default();
-    let attempt = Attempt {
-        progress: &progress,
-        comeback,
+    let dialer = SocketDialer {
         connection: &connection,
         context: &context,
         pool,
-        connect_info: connect_info.as_ref(),
+        connect_info,
         early: &early,
         peer,
         local,
@@ -58,149 +55,91 @@ pub(crate) async fn join(
         tls: tls.as_ref(),
         upgrade: upgrade.as_deref(),
     };
-    let request = begin_request(&attempt);
-    let sleep = |span| connection.waker.sleep_until(Instant::now() + span);
-    let mut search = BrokerSearch::new(&context, &attempt, started);
-    let served = async {
-        let client_id = || connection.details().client_id.clone();
-        let admitted = context.pool.admit(peer.ip(), client_id, sleep).await;
-        admitted.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error))?;
-        progress.is_admitted.store(true, Relaxed);
-        if attempt.pool.admission.is_some() {
-            search.record_queued(started.elapsed());
-        }
-        serve(&mut search, &attempt, request.as_ref()).await
+    let joining = Joining {
+        dialer: &dialer,
+        connection: &connection,
+        origin: &context.origin,
+        wills: &context.wills,
+        comeback,
+        pool: &context.pool,
+        settings: pool,
+        has_fallback: context.fallback.is_some(),
+        join_timeout: context.settings.join_timeout,
+        peer,
+        route_key: connect_info.and_then(|connect_info| connect_info.route_key.as_deref()),
+        is_mqtt: connect_info.is_some(),
+        started,
+        progress: Progress::default(),
     };
-    let outcome = tokio::select! {
-        // The broker's answer first: a client that sent CONNECT and DISCONNECT at once and closed is served.
-        biased;
-        outcome = served => outcome,
-        () = client_gone(stream, leftover, guard, &attempt, started) => {
-            progress.has_ended.store(true, Relaxed);
-            search.abandon();
-            Err(CloseReason::ClientGone.into())
-        }
-        () = wait_for_fallback(request.as_ref(), sleep) => {
-            search.abandon();
-            Err(CloseReason::NoEndpoint.into())
-        }
-    };
-    if let Some(request) = &request {
-        end_request(request, &outcome, &search);
-    }
-    search.record_attempts();
-    if outcome.is_err() && attempt.connect_info.is_none() && context.fallback.is_some() {
+    let mut search = BrokerSearch::new(&joining);
+    let outcome = search.run(read_until_end(stream, leftover, guard, connect_info)).await;
+    if outcome.is_err() && connect_info.is_none() && context.fallback.is_some() {
         // For a broker of the other pool.
         leftover.extend_from_slice(&early);
     }
-    let found = outcome.map_err(|refusal| conclude(refusal, &search, &attempt))?;
-    handle_answer(found, &attempt, guard, started)
+    let found = outcome.map_err(|refusal| conclude(refusal, &search, &dialer))?;
+    let FoundBroker { mut slot, endpoint, link: SocketLink { stream, lease, .. }, answer } = found;
+    if let Some(lease) = lease {
+        slot.keep(lease);
+    }
+    handle_answer(FoundBroker { slot, endpoint, link: stream, answer }, &dialer, guard, started)
 }
 
-/// Completes the refusal of a client that no broker has answered.
+/// Reads what the client sends after its CONNECT into `leftover`, where it stays if this is cancelled.
+///
+/// A `tcp` client is not read: in a protocol in which the server sends first, it may have closed its sending side for good.
+async fn read_until_end(
+    stream: &mut Stream,
+    leftover: &mut Vec<u8>,
+    guard: &mut ConnectionGuard,
+    connect_info: Option<&ConnectInfo>,
+) -> ClientEnd {
+    while let Some(connect_info) = connect_info
+        && leftover.len() < LEFTOVER_BYTES_MAX
+    {
+        match stream.read_into(leftover).await {
+            Ok(0) => return ClientEnd::Closed { has_sent_more: !leftover.is_empty() },
+            Ok(_) => guard.charge_setup(connect_info.bytes.capacity() + leftover.capacity()),
+            Err(_) => return ClientEnd::Reset,
+        }
+    }
+    pending().await
+}
+
+/// Completes the refusal of a client that no broker has accepted.
+///
+/// Where a plain proxy would just close, so does tidegate: some libraries stop for good at "server unavailable". The operator's own limits
+/// have their CONNACK.
 fn conclude(
     mut refusal: JoinRefusal,
-    search: &BrokerSearch<'_>,
-    attempt: &Attempt<'_>,
+    search: &BrokerSearch<'_, SocketDialer<'_>>,
+    dialer: &SocketDialer<'_>,
 ) -> JoinRefusal {
-    attempt.connection.details().connack = search.last_code();
-    if let Some(connect_info) = attempt.connect_info.filter(|_| !search.all_closed_without_reply())
-    {
-        return with_reply(refusal, connect_info);
-    }
-    // If the brokers refused by closing, the client gets a close, too. After a CONNACK it would retry with the same CONNECT.
+    let reason = refusal.end.reason;
     if search.is_refused()
-        && refusal.end.reason == CloseReason::ConnectFailed
-        && !attempt.context.pool.fallback().is_on()
+        && reason == CloseReason::ConnectFailed
+        && !dialer.context.pool.fallback().is_on()
     {
         refusal.end.reason = CloseReason::ConnectRefused;
     }
-    refusal
-}
-
-/// Searches for a broker. In a pool with a fallback, retries until a broker is back or the fallback takes over.
-async fn serve(
-    search: &mut BrokerSearch<'_>,
-    attempt: &Attempt<'_>,
-    request: Option<&BrokerRequest<'_>>,
-) -> Result<FoundBroker, JoinRefusal> {
-    let sleep = |span| attempt.connection.waker.sleep_until(Instant::now() + span);
-    let ListenerContext { wills, pool, .. } = attempt.context;
-    loop {
-        // Before the pick, because the held connection may have the last place at a broker. But a client that finds no broker keeps its will.
-        if wills.is_any() && pool.has_open_endpoint() {
-            attempt.comeback.release(attempt.context, attempt.connection).await;
-        }
-        let outcome = search.run().await;
-        let has_failed = outcome.as_ref().is_err_and(|refusal| is_an_outage(refusal.end.reason));
-        let Some(request) = request.filter(|_| has_failed) else {
-            return outcome;
-        };
-        let is_rejected = is_rejected(search.failures());
-        if is_rejected {
-            sleep(REJECTION_DELAY).await;
-        }
-        request.unserved(UnservedCause::of(search.failures()));
-        let should_retry = (!is_rejected || request.expects_fallback())
-            && !attempt.has_client_ended()
-            && search.has_time();
-        if !should_retry {
-            return outcome;
-        }
-        sleep(RETRY_INTERVAL).await;
-        search.start_over();
+    let is_asked_for = dialer.context.settings.without_broker == WithoutBroker::Connack
+        && !search.all_closed_without_reply();
+    let has_connack = is_asked_for || reason == CloseReason::Overloaded || search.has_met_limit();
+    match dialer.connect_info {
+        Some(connect_info) if has_connack => with_reply(refusal, connect_info),
+        _ => refusal,
     }
-}
-
-/// `None`: the pool has no fallback.
-fn begin_request<'a>(attempt: &Attempt<'a>) -> Option<BrokerRequest<'a>> {
-    attempt.context.fallback.as_ref()?;
-    let id = attempt.connection.details().client_id.as_deref().and_then(ClientKey::of);
-    Some(attempt.context.pool.fallback().begin_request(
-        attempt.peer,
-        id,
-        &attempt.progress.has_ended,
-    ))
-}
-
-/// Never returns in a pool without a fallback.
-async fn wait_for_fallback<S: Future<Output = ()>>(
-    request: Option<&BrokerRequest<'_>>,
-    sleep: impl Fn(Duration) -> S,
-) {
-    match request {
-        Some(request) => request.wait_for_fallback(sleep).await,
-        None => std::future::pending().await,
-    }
-}
-
-fn end_request(
-    request: &BrokerRequest<'_>,
-    outcome: &Result<FoundBroker, JoinRefusal>,
-    search: &BrokerSearch<'_>,
-) {
-    match outcome {
-        Ok(_) => request.served(),
-        Err(refusal) if is_an_outage(refusal.end.reason) || search.failures().next().is_some() => {
-            request.unserved(UnservedCause::Failed);
-        }
-        Err(_) => {}
-    }
-}
-
-const fn is_an_outage(reason: CloseReason) -> bool {
-    matches!(reason, CloseReason::NoEndpoint | CloseReason::ConnectFailed)
 }
 
 fn handle_answer(
-    mut found: FoundBroker,
-    attempt: &Attempt<'_>,
+    mut found: JoinedBroker,
+    dialer: &SocketDialer<'_>,
     guard: &mut ConnectionGuard,
     started: Instant,
-) -> Result<FoundBroker, JoinRefusal> {
+) -> Result<JoinedBroker, JoinRefusal> {
     let took = started.elapsed();
     guard.record_answer(&found.slot, found.endpoint, took);
-    let connect_info = attempt.connect_info;
+    let connect_info = dialer.connect_info;
     if let Some(connect_info) = connect_info.filter(|connect_info| connect_info.reports_keep_alive)
     {
         let patched = mqtt::add_keep_alive(&found.answer.reply, connect_info.keep_alive_s);
@@ -217,7 +156,7 @@ fn handle_answer(
             guard.record_join();
             guard.context.tallies.observe_join(took);
             guard.context.pool.record_accepted(credentials, (started + took).into_std());
-            guard.count_from_client(attempt.first_bytes().len());
+            guard.count_from_client(dialer.first_bytes().len());
             guard.count_to_client(found.answer.reply.len());
             Ok(found)
         }
@@ -254,11 +193,11 @@ fn with_reply(mut refusal: JoinRefusal, connect_info: &ConnectInfo) -> JoinRefus
 /// Prepares both sides for forwarding. The CONNACK has been sent or is buffered.
 pub(crate) async fn establish(
     pending: PendingClient,
-    found: FoundBroker,
+    found: JoinedBroker,
     guard: &ConnectionGuard,
 ) -> Result<JoinedStreams, ConnectionEnd> {
     let PendingClient { stream: mut client, connect_info, mut leftover, .. } = pending;
-    let FoundBroker { slot, stream: mut broker, answer, .. } = found;
+    let FoundBroker { slot, link: mut broker, answer, .. } = found;
     let BrokerAnswer { reply, keep_alive, .. } = answer;
     let settings = &guard.context.settings;
     let idle = match (&connect_info, keep_alive) {

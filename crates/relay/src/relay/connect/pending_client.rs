@@ -4,18 +4,14 @@ use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::stream::Stream;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::socket::Socket;
-use parking_lot::Mutex;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use tidegate_brokers::pool::{Affinity, Pool, ProxyProtocol, Settings as PoolSettings};
 use tidegate_runtime::close_reason::CloseReason;
-use tidegate_tier::balance::SlotKey;
 use tidegate_tier::health::served::CredentialsKey;
 use tidegate_tls::TlsFacts;
 use tidegate_wire::mqtt::{Connect, Decoded, SubjectFields, Version, decode_connect};
 use tidegate_wire::websocket::Upgrade;
-use tokio::time::Instant;
 
 #[derive(Debug)]
 pub(crate) struct PendingClient {
@@ -68,24 +64,6 @@ impl ConnectInfo {
             Decoded::Incomplete { .. } => None,
         }
     }
-}
-
-/// What the search for a broker and the reader of the client know of each other. Both run in one task.
-#[derive(Default)]
-pub(crate) struct Progress {
-    /// The pool's `admission` has let the client in.
-    pub(crate) is_admitted: AtomicBool,
-    /// The CONNECT of the current attempt. `None` before it is sent, and after the broker's answer.
-    pub(crate) sent: Mutex<Option<SentConnect>>,
-    /// The client has closed its sending side.
-    pub(crate) has_ended: AtomicBool,
-}
-
-/// When and where a CONNECT was sent.
-#[derive(Clone, Copy)]
-pub(crate) struct SentConnect {
-    pub(crate) at: Instant,
-    pub(crate) slot: SlotKey,
 }
 
 /// Why a client is not joined to a broker, and the reply for it.

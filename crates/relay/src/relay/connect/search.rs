@@ -1,190 +1,228 @@
-//! Tries one endpoint after the other until one answers, or until the deadline or the limit of attempts.
+//! Tries one endpoint after the other until one answers. [`tidegate_tier::joining::attempts`] says for how long.
 
-use super::attempt::{Attempt, AttemptFailure, BrokerAnswer};
+use super::attempt::{Attempt, Outcome, SearchAllowance};
+use super::departure::client_gone;
+use super::dialer::{AttemptFailure, BrokerVerdict, ClientEnd, Dialer, FoundBroker};
+use super::joining::Joining;
 use super::pending_client::JoinRefusal;
-use super::retries::{Retries, Suspect};
 use crate::relay::connection::FailedAttempt;
-use crate::relay::context::ListenerContext;
 use crate::relay::end::ConnectionEnd;
-use crate::relay::forward::stream::Stream;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tidegate_brokers::pool::{PickError, PickRequest, Slot};
+use tidegate_brokers::pool::fallback::BrokerRequest;
+use tidegate_brokers::pool::{PickError, PickReason, PickRequest, Slot, Suspicion};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::event::{ClientKey, ConnectFailure};
-use tidegate_tier::health::outlier::CONNACK_TIMEOUT_DIVISOR;
+use tidegate_tier::event::ConnectFailure;
+use tidegate_tier::health::unserved::{
+    REJECTION_DELAY, REPORT_INTERVAL, UnservedCause, is_rejected,
+};
+use tidegate_tier::joining::attempts::WithoutEndpoint;
+use tidegate_tier::joining::logins::FAILED_AFTER;
 use tokio::time::Instant;
 
 /// An endpoint that was busy or slow for a client is only to blame if the next one accepts the client within this time. After a longer wait,
 /// the cause may have been common to both, such as a hung node that holds the locks of their cluster.
 const PROMPT: Duration = Duration::from_secs(1);
 
-pub(crate) struct FoundBroker {
-    pub(crate) slot: Slot,
-    pub(crate) endpoint: EndpointId,
-    pub(crate) stream: Stream,
-    pub(crate) answer: BrokerAnswer,
+/// A failure that counts against its endpoint only if another one accepts the client.
+struct Suspect {
+    suspicion: Suspicion,
+    /// The endpoint was busy or slow with the CONNECT, which another node of its cluster may have caused.
+    may_be_shared: bool,
 }
 
-pub(crate) struct BrokerSearch<'a> {
-    context: &'a ListenerContext,
-    attempt: &'a Attempt<'a>,
-    attempts: u32,
-    /// Attempts that the broker refused by closing after the CONNECT.
-    refusals: u32,
-    /// The last of them refused only this client, as far as the pool can tell.
-    is_refused: bool,
-    /// A broker has closed, and may have read the CONNECT.
-    was_read: bool,
-    retries: Retries,
-    /// A broker may have received the CONNECT, or was so slow that the client may have reconnected elsewhere.
-    may_have_arrived: bool,
+/// What brokers have answered that turned the client away.
+#[derive(Default)]
+struct Refusals {
+    /// The last answer, which the client gets if no broker accepts it. Empty for a close.
+    reply: Vec<u8>,
+    code: Option<u8>,
+    /// The first was a broker on trial. Its retry needs no budget, or an ejection could not go on while many clients are refused.
+    is_of_trial: bool,
+    /// Brokers that have read the CONNECT, and closed without a reply.
+    closes: u16,
+    /// The last of them has refused only this client, as far as the pool can tell.
+    is_of_client: bool,
+}
+
+pub(crate) struct BrokerSearch<'a, D: Dialer> {
+    joining: &'a Joining<'a, D>,
+    allowance: SearchAllowance<D::Link>,
+    begun: u16,
     /// Failures, oldest first.
     tried: Vec<FailedAttempt>,
-    /// The last CONNACK of a broker that could not serve the client. The client gets it if no other broker is found.
-    last_reply: Vec<u8>,
+    refusals: Refusals,
+    suspects: Vec<Suspect>,
+    /// The open attempt, and its start.
     current: Option<(Slot, Instant)>,
     /// Why the pool had no endpoint.
     pick_error: Option<PickError>,
 }
 
-impl<'a> BrokerSearch<'a> {
-    pub(crate) fn new(
-        context: &'a ListenerContext,
-        attempt: &'a Attempt<'a>,
-        started: Instant,
-    ) -> Self {
-        let deadline = started + context.settings.join_timeout;
+impl<'a, D: Dialer> BrokerSearch<'a, D> {
+    pub(crate) fn new(joining: &'a Joining<'a, D>) -> Self {
+        let deadline = joining.started + joining.join_timeout;
         Self {
-            context,
-            attempt,
-            attempts: 0,
-            refusals: 0,
-            is_refused: false,
-            was_read: false,
-            retries: Retries::new(attempt.pool.attempts_max, deadline),
-            may_have_arrived: false,
+            joining,
+            allowance: SearchAllowance::new(joining.settings.attempts_max, deadline),
+            begun: 0,
             tried: Vec::new(),
-            last_reply: Vec::new(),
+            refusals: Refusals::default(),
+            suspects: Vec::new(),
             current: None,
             pick_error: None,
         }
     }
 
-    /// The code of the last CONNACK, if its broker could not serve the client.
-    pub(crate) fn last_code(&self) -> Option<u8> {
-        match self.tried.last()?.failure {
-            ConnectFailure::ConnackUnavailable(code) => Some(code),
-            _ => None,
+    /// Waits for `admission`, and searches until a broker answers, the client has gone, or the pool's fallback takes over.
+    pub(crate) async fn run(
+        &mut self,
+        client_end: impl Future<Output = ClientEnd>,
+    ) -> Result<FoundBroker<D::Link>, JoinRefusal> {
+        let joining = self.joining;
+        let Joining { pool, progress, peer, .. } = joining;
+        let request = joining.has_fallback.then(|| {
+            pool.fallback().begin_request(*peer, joining.client_key(), &progress.has_ended)
+        });
+        let falls_back = async {
+            match &request {
+                Some(request) => request.wait_for_fallback(|span| joining.sleep(span)).await,
+                None => std::future::pending().await,
+            }
+        };
+        let outcome = tokio::select! {
+            // The broker's answer first: a client that sent CONNECT and DISCONNECT at once and closed is served.
+            biased;
+            outcome = self.serve(request.as_ref()) => outcome,
+            () = client_gone(joining, client_end) => Err(CloseReason::ClientGone.into()),
+            () = falls_back => {
+                let has_given_up = progress.has_given_up.load(Relaxed);
+                Err(if has_given_up { CloseReason::ClientGone } else { CloseReason::NoEndpoint }.into())
+            }
+        };
+        self.abandon_open_attempt();
+        match (&request, &outcome) {
+            (Some(request), Ok(_)) => request.served(),
+            (Some(request), Err(refusal)) if is_an_outage(refusal) || !self.tried.is_empty() => {
+                request.unserved(UnservedCause::Failed);
+            }
+            _ => {}
         }
-    }
-
-    /// Records the number of attempts in the connection's details, and the endpoints that failed the client, or the last of them.
-    pub(crate) fn record_attempts(&self) {
-        const KEPT_MAX: usize = 8;
-        let mut details = self.attempt.connection.details();
-        let attempts = u16::try_from(self.attempts).unwrap_or(u16::MAX);
-        details.attempts = details.attempts.saturating_add(attempts);
-        if !self.tried.is_empty() {
-            let kept = &self.tried[self.tried.len().saturating_sub(KEPT_MAX)..];
-            details.tried = Some(Box::new(kept.into()));
-        }
-    }
-
-    /// The failures so far.
-    pub(crate) fn failures(&self) -> impl Iterator<Item = ConnectFailure> {
-        self.tried.iter().map(|tried| tried.failure)
-    }
-
-    /// Tries all endpoints once more.
-    pub(crate) fn start_over(&mut self) {
-        self.retries.start_over();
+        self.record_attempts();
+        outcome
     }
 
     /// Whether the brokers refused the CONNECT by closing without a reply: two of them, or each that was tried.
     pub(crate) const fn all_closed_without_reply(&self) -> bool {
-        self.refusals > 1 || self.refusals > 0 && self.refusals == self.attempts
+        let closes = self.refusals.closes;
+        closes > 1 || closes > 0 && closes == self.begun
     }
 
     /// Whether they refuse this one client, and do not fail all.
     pub(crate) const fn is_refused(&self) -> bool {
-        self.is_refused && self.all_closed_without_reply()
+        self.refusals.is_of_client && self.all_closed_without_reply()
     }
 
-    /// Whether `join_timeout` leaves time for another search.
-    pub(crate) fn has_time(&self) -> bool {
-        self.retries.has_time()
+    /// Whether the client got no endpoint because of the pool's `max_connections` or `pending_max`.
+    pub(crate) fn has_met_limit(&self) -> bool {
+        self.begun == 0 && self.pick_error.is_some_and(|error| error != PickError::NoEndpoint)
     }
 
-    /// The client has spent this time in a queue of ours, which `join_timeout` does not count.
-    pub(crate) fn record_queued(&mut self, time: Duration) {
-        self.retries.deadline += time;
+    /// In a pool with a fallback, the client stays until a broker is back or the fallback takes over.
+    async fn serve(
+        &mut self,
+        request: Option<&BrokerRequest<'_>>,
+    ) -> Result<FoundBroker<D::Link>, JoinRefusal> {
+        let joining = self.joining;
+        let client_id = || joining.connection.details().client_id.clone();
+        let admitted = joining.pool.admit(joining.peer.ip(), client_id, |span| joining.sleep(span));
+        admitted.await.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error))?;
+        joining.progress.is_admitted.store(true, Relaxed);
+        if joining.settings.admission.is_some() {
+            self.allowance.deadline += joining.started.elapsed();
+        }
+        loop {
+            // Before the pick, because the held connection may have the last place at a broker. But a client that finds no broker keeps its will.
+            if joining.wills.is_any() && joining.pool.has_open_endpoint() {
+                joining.release_will().await;
+            }
+            let outcome = self.try_endpoints().await;
+            let Some(request) = request.filter(|_| outcome.as_ref().is_err_and(is_an_outage))
+            else {
+                return outcome;
+            };
+            let is_final = is_rejected(self.failures()) || self.allowance.attempts.is_over();
+            if is_final {
+                joining.sleep(REJECTION_DELAY).await;
+            }
+            request.unserved(UnservedCause::of(self.failures()));
+            let is_useless = is_final && !request.expects_fallback();
+            if is_useless || joining.has_client_ended() || !self.allowance.has_time() {
+                return outcome;
+            }
+            joining.sleep(REPORT_INTERVAL).await;
+            self.allowance.attempts.start_over();
+            self.next_round();
+        }
     }
 
-    /// Tries endpoints until one answers. A client that has closed its sending side gets the result of one attempt and no second one,
-    /// because it may be gone. A refused TCP connection does not count as an attempt here.
-    pub(crate) async fn run(&mut self) -> Result<FoundBroker, JoinRefusal> {
-        let route_key =
-            self.attempt.connect_info.and_then(|connect_info| connect_info.route_key.as_deref());
-        while self.retries.has_attempts() {
+    async fn try_endpoints(&mut self) -> Result<FoundBroker<D::Link>, JoinRefusal> {
+        let joining = self.joining;
+        while self.allowance.attempts.has_next() && self.may_go_on() {
             let now = Instant::now();
-            let deadline = self.retries.deadline;
-            if now >= deadline {
+            if now >= self.allowance.deadline {
                 break;
             }
-            if self.attempt.has_client_ended()
-                && (self.may_have_arrived || self.retries.has_paused())
-            {
-                self.give_up();
-                return Err(CloseReason::ClientGone.into());
-            }
-            if self.retries.needs_pause() {
-                self.backoff(deadline).await;
-                continue;
-            }
-            let round = &self.retries.round;
-            let request = PickRequest {
-                excluded: &round.excluded,
-                source: self.attempt.peer.ip(),
-                route_key,
-                allows_last_resort: round.allows_last_resort,
-            };
-            let waker = &self.attempt.connection.waker;
-            let sleep_until = |at| waker.sleep_until(at);
-            let pool = &self.context.pool;
-            let (slot, endpoint) = match pool.pick_until(&request, deadline, sleep_until).await {
-                Ok(picked) => picked,
-                Err(_) if !round.allows_last_resort && !round.excluded.is_empty() => {
-                    self.retries.round.allows_last_resort = true;
-                    continue;
+            match self.pick().await {
+                Ok((slot, endpoint)) => {
+                    let started = Instant::now();
+                    self.allowance.deadline += started - now;
+                    if let Some(found) = self.try_one(slot, endpoint, started).await {
+                        return Ok(found);
+                    }
                 }
-                Err(error) if round.excluded.len() == self.retries.excluded_for_good.len() => {
-                    self.pick_error = Some(error);
-                    break;
-                }
-                Err(_) => {
-                    // Every endpoint has failed this client once, so none of them is to blame, even if it leaves during the pause.
-                    self.retries.round.suspects.clear();
-                    self.backoff(deadline).await;
-                    self.retries.next_round();
-                    continue;
-                }
-            };
-            let started = Instant::now();
-            self.record_queued(started - now);
-            if let Some(found) = self.try_one(slot, endpoint, started).await {
-                return Ok(found);
+                Err(error) => match self.allowance.attempts.record_no_endpoint() {
+                    WithoutEndpoint::AskAgain => {}
+                    WithoutEndpoint::Pause(pause) => {
+                        let until = self.allowance.deadline.min(Instant::now() + pause);
+                        joining.dialer.sleep_until(until).await;
+                        self.next_round();
+                    }
+                    WithoutEndpoint::GiveUp => {
+                        self.pick_error = Some(error);
+                        break;
+                    }
+                },
             }
         }
-        if self.attempt.has_client_ended() {
-            self.give_up();
-            return Err(CloseReason::ClientGone.into());
-        }
-        Err(self.refusal(if self.attempts == 0 {
-            CloseReason::NoEndpoint
-        } else {
-            CloseReason::ConnectFailed
-        }))
+        Err(self.refusal())
+    }
+
+    /// A client that has closed its sending side gets no second attempt, because it may be gone. A refused TCP connection is none.
+    fn may_go_on(&self) -> bool {
+        !self.joining.has_client_ended()
+            || !self.allowance.attempts.has_paused()
+                && self.failures().all(|failure| failure == ConnectFailure::Refused)
+    }
+
+    async fn pick(&self) -> Result<(Slot, EndpointId), PickError> {
+        let Joining { pool, dialer, peer, route_key, .. } = *self.joining;
+        let attempts = &self.allowance.attempts;
+        let unfit = attempts.is_retry().then(|| pool.unfit_for_retry(attempts.excluded()));
+        let request = PickRequest {
+            excluded: unfit.as_deref().unwrap_or_else(|| attempts.excluded()),
+            source: peer.ip(),
+            route_key,
+            allows_last_resort: attempts.allows_last_resort(),
+        };
+        pool.pick_until(&request, self.allowance.deadline, |at| dialer.sleep_until(at)).await
+    }
+
+    /// Every endpoint has failed this client once, so none of them is to blame.
+    fn next_round(&mut self) {
+        self.suspects.clear();
+        self.allowance.next_round();
     }
 
     async fn try_one(
@@ -192,36 +230,47 @@ impl<'a> BrokerSearch<'a> {
         slot: Slot,
         endpoint: EndpointId,
         started: Instant,
-    ) -> Option<FoundBroker> {
-        self.attempts += 1;
-        if self.attempts > 1 {
-            self.context.tallies.retries.add(1);
+    ) -> Option<FoundBroker<D::Link>> {
+        self.begun = self.begun.saturating_add(1);
+        if self.begun > 1 {
+            self.joining.dialer.count_retry();
         }
         let (slot, _) = self.current.insert((slot, started));
-        let answer = self.attempt.run(endpoint, slot, started, &mut self.retries).await;
-        let Some((mut slot, _)) = self.current.take() else {
-            unreachable!("only this function takes it");
-        };
-        match answer {
-            Ok((stream, answer, lease)) => {
-                if let Some(lease) = lease {
-                    slot.keep(lease);
-                }
-                let latency = started.elapsed().saturating_sub(answer.waited);
+        let attempt = Attempt { joining: self.joining, slot, endpoint, started };
+        let outcome = attempt.run(&mut self.allowance).await;
+        let (mut slot, _) = self.current.take().expect("no other function takes it meanwhile");
+        let attempts = &mut self.allowance.attempts;
+        match outcome {
+            Outcome::Answered { link, answer, latency } => {
                 slot.answered(latency);
-                self.judge_suspicions(latency);
-                Some(FoundBroker { slot, endpoint, stream, answer })
+                if answer.verdict == BrokerVerdict::Accepted {
+                    self.blame_suspects(latency);
+                }
+                return Some(FoundBroker { slot, endpoint, link, answer });
             }
-            Err(failure) => {
-                self.record_failure(failure, slot, endpoint, started);
-                None
+            Outcome::Failed(failure) if failure.kind.is_refusal() => {
+                self.record_refusal(failure, slot, endpoint, started);
+            }
+            Outcome::Failed(AttemptFailure { kind, .. }) => {
+                attempts.record_unreached(endpoint, kind);
+                self.record_failure(endpoint, kind, slot.suspected(kind), false);
+            }
+            Outcome::Unanswered(kind) => {
+                attempts.record_unanswered(endpoint);
+                self.record_failure(endpoint, kind, slot.suspected(kind), true);
+            }
+            Outcome::Dropped => {
+                attempts.end();
+                self.current = Some((slot, started));
+                self.abandon_open_attempt();
             }
         }
+        None
     }
 
-    /// Another endpoint has answered the client after `latency`.
-    fn judge_suspicions(&mut self, latency: Duration) {
-        for Suspect { suspicion, may_be_shared, .. } in self.retries.round.suspects.drain(..) {
+    /// Another endpoint has accepted the client after `latency`.
+    fn blame_suspects(&mut self, latency: Duration) {
+        for Suspect { suspicion, may_be_shared } in self.suspects.drain(..) {
             if may_be_shared && latency > PROMPT {
                 suspicion.dismiss();
             } else {
@@ -230,125 +279,109 @@ impl<'a> BrokerSearch<'a> {
         }
     }
 
-    fn record_failure(
+    fn record_refusal(
         &mut self,
         failure: AttemptFailure,
         slot: Slot,
         endpoint: EndpointId,
         started: Instant,
     ) {
-        let AttemptFailure { kind, reply, is_final, is_refusal, was_read } = failure;
-        let pool = &self.context.pool;
-        let is_unanswered = self.attempt.progress.sent.lock().take().is_some();
-        self.may_have_arrived |= kind != ConnectFailure::Refused;
-        self.retries.count(kind);
-        let took = started.elapsed();
-        if took > PROMPT && !kind.is_slowness() && self.attempt.pool.retry_after().is_none() {
-            self.retries.record_wait(took);
-        }
-        pool.record_overload(endpoint, kind);
-        let is_silent =
-            kind == ConnectFailure::ConnackTimeout && !slot.has_accepted_since(started.into_std());
-        self.tried.push(FailedAttempt { endpoint, failure: kind });
-        if is_refusal {
-            self.is_refused = self.judge_close();
-        }
-        let is_of_client = is_refusal && self.is_refused;
-        let suspicion = if is_of_client { slot.refused(kind) } else { slot.suspected(kind) };
-        if let Some(suspicion) = suspicion {
-            let may_be_shared = kind.is_busy() || is_unanswered;
-            self.blame(Suspect { suspicion, is_silent, may_be_shared });
-        }
-        let attempt = self.attempts;
-        tidegate_runtime::debug!(pool = pool.name(), %endpoint, failure = kind.label(), attempt, "attempt to join a client failed");
-        let round = &mut self.retries.round;
-        round.excluded.push(endpoint);
-        // One more broker shows whether the first was at fault. Each further one would only check the same password again.
-        if self.was_read && (was_read || is_unanswered || !reply.is_empty()) {
-            self.retries.end();
-        } else if was_read {
-            round.excluded.extend(pool.closing_endpoints(&round.excluded));
-        } else if kind.is_busy() {
-            // A busy broker may accept the client after a pause. At a silent one, the CONNECT would stay for as long as that hangs.
-            round.excluded.extend(pool.silent_endpoints());
-        }
-        self.was_read |= was_read;
-        self.refusals += u32::from(is_refusal);
-        if is_final {
-            self.retries.excluded_for_good.push(endpoint);
-        }
-        if !reply.is_empty() {
-            self.last_reply = reply;
-        }
-    }
-
-    fn refusal(&self, reason: CloseReason) -> JoinRefusal {
-        let end = match self.tried.last() {
-            Some(FailedAttempt { endpoint, failure }) if reason == CloseReason::ConnectFailed => {
-                ConnectionEnd::with(reason, format!("{endpoint}: {}", failure.label()))
+        let AttemptFailure { kind, reply, is_orderly_close } = failure;
+        let Joining { pool, settings, connection, peer, .. } = *self.joining;
+        let refusals = &mut self.refusals;
+        if !self.allowance.attempts.is_retry() {
+            refusals.is_of_trial = slot.why() == PickReason::HalfOpen;
+            if settings.retry_after().is_none() {
+                // The wait for a broker's answer is not limited by `join_timeout`, so it does not use that up.
+                self.allowance.deadline += started.elapsed();
             }
-            _ => match self.pick_error {
-                Some(error) if reason == CloseReason::NoEndpoint => {
-                    ConnectionEnd::with(reason, error)
-                }
-                _ => reason.into(),
-            },
-        };
-        JoinRefusal { end, reply: self.last_reply.clone() }
-    }
-
-    async fn backoff(&mut self, deadline: Instant) {
-        let again = Instant::now() + self.retries.next_pause();
-        let waker = &self.attempt.connection.waker;
-        waker.sleep_until(again.min(deadline)).await;
-    }
-
-    fn judge_close(&self) -> bool {
-        let details = self.attempt.connection.details();
-        let facts = details.facts(self.attempt.peer);
-        let login = facts.username.or(facts.client_id).unwrap_or_default();
-        self.context.pool.judge_close(facts.address.ip(), login)
-    }
-
-    fn blame(&mut self, mut suspect: Suspect) {
-        let details = self.attempt.connection.details();
-        let client = details.client_id.as_deref().and_then(ClientKey::of);
-        drop(details);
-        suspect.suspicion = suspect.suspicion.of(client);
-        if suspect.suspicion.failure().may_be_the_clients_fault() {
-            self.retries.round.suspects.push(suspect);
-        } else {
-            suspect.suspicion.confirm();
+        } else if !refusals.is_of_trial {
+            pool.record_refused_retry();
         }
+        self.allowance
+            .attempts
+            .record_refusal(endpoint, refusals.is_of_trial || pool.allows_retry());
+        refusals.reply = reply;
+        refusals.code = match kind {
+            ConnectFailure::ConnackUnavailable(code) => Some(code),
+            _ => None,
+        };
+        if is_orderly_close {
+            let details = connection.details();
+            let facts = details.facts(peer);
+            let login = facts.username.or(facts.client_id).unwrap_or_default();
+            refusals.is_of_client = pool.judge_close(facts.address.ip(), login);
+            refusals.closes += 1;
+        }
+        let is_of_client = is_orderly_close && refusals.is_of_client;
+        let suspicion = if is_of_client { slot.refused(kind) } else { slot.suspected(kind) };
+        self.record_failure(endpoint, kind, suspicion, kind.is_busy());
     }
 
-    /// The client closed during an attempt. Where tidegate would have left the broker, clients with shorter timeouts must not hide that it
-    /// hangs. A CONNECT that would have stayed is no failure of the broker: the pool watches for its answer.
-    pub(crate) fn abandon(&mut self) {
-        let pool = self.attempt.pool;
+    fn record_failure(
+        &mut self,
+        endpoint: EndpointId,
+        kind: ConnectFailure,
+        suspicion: Option<Suspicion>,
+        may_be_shared: bool,
+    ) {
+        let pool = self.joining.pool;
+        pool.record_overload(kind);
+        self.tried.push(FailedAttempt { endpoint, failure: kind });
+        match suspicion.map(|suspicion| suspicion.of(self.joining.client_key())) {
+            Some(suspicion) if kind.blames_at_once() => suspicion.confirm(),
+            Some(suspicion) => self.suspects.push(Suspect { suspicion, may_be_shared }),
+            None => {}
+        }
+        let attempt = self.begun;
+        tidegate_runtime::debug!(pool = pool.name(), %endpoint, failure = kind.label(), attempt, "attempt to join a client failed");
+    }
+
+    fn failures(&self) -> impl Iterator<Item = ConnectFailure> {
+        self.tried.iter().map(|tried| tried.failure)
+    }
+
+    /// No broker has accepted the client.
+    fn refusal(&self) -> JoinRefusal {
+        let reply = self.refusals.reply.clone();
+        let end = match (self.tried.last(), self.pick_error) {
+            _ if self.joining.has_client_ended() && reply.is_empty() => {
+                CloseReason::ClientGone.into()
+            }
+            (Some(FailedAttempt { endpoint, failure }), _) => {
+                let cause = format!("{endpoint}: {}", failure.label());
+                ConnectionEnd::with(CloseReason::ConnectFailed, cause)
+            }
+            (None, Some(error)) => ConnectionEnd::with(CloseReason::NoEndpoint, error),
+            (None, None) => CloseReason::NoEndpoint.into(),
+        };
+        JoinRefusal { end, reply }
+    }
+
+    /// The client leaves during an attempt. That is no failure of the endpoint, but impatient clients must not hide that it hangs.
+    fn abandon_open_attempt(&mut self) {
         if let Some((slot, since)) = self.current.take()
-            && since.elapsed() * CONNACK_TIMEOUT_DIVISOR >= pool.connack_timeout
+            && since.elapsed() >= FAILED_AFTER
         {
+            self.joining.show_unanswered(&slot, since);
             let failure = ConnectFailure::ConnackTimeout;
             self.tried.push(FailedAttempt { endpoint: slot.endpoint(), failure });
-            let would_stay =
-                pool.retry_after().is_none() && self.attempt.progress.sent.lock().is_some();
-            if !would_stay
-                && !slot.has_accepted_since(since.into_std())
-                && let Some(suspicion) = slot.suspected(failure)
-            {
-                self.blame(Suspect { suspicion, is_silent: true, may_be_shared: false });
-            }
         }
-        self.give_up();
     }
 
-    /// The client has left, so no other endpoint can accept it. Endpoints that answered no client at all are blamed anyway.
-    fn give_up(&mut self) {
-        for Suspect { suspicion, is_silent, .. } in self.retries.round.suspects.drain(..) {
-            if is_silent {
-                suspicion.confirm();
-            }
+    /// Records the number of attempts in the connection's details, and the endpoints that failed the client, or the last of them.
+    fn record_attempts(&self) {
+        const KEPT_MAX: usize = 8;
+        let mut details = self.joining.connection.details();
+        details.attempts = details.attempts.saturating_add(self.begun);
+        details.connack = self.refusals.code;
+        if !self.tried.is_empty() {
+            let kept = &self.tried[self.tried.len().saturating_sub(KEPT_MAX)..];
+            details.tried = Some(Box::new(kept.into()));
         }
     }
+}
+
+const fn is_an_outage(refusal: &JoinRefusal) -> bool {
+    matches!(refusal.end.reason, CloseReason::NoEndpoint | CloseReason::ConnectFailed)
 }

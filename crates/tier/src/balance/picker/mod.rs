@@ -16,10 +16,11 @@ use super::unevenness::Unevenness;
 use super::zone::OwnZone;
 use super::{
     Affinity, Eligibility, Listing, PickReason, PickRefusal, PickRequest, PickerSettings, Policy,
-    SILENT_AFTER, rendezvous,
+    rendezvous,
 };
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
+use crate::joining::budget::RetryBudget;
 use crate::members::claims::Claim;
 use crate::members::counts::ConnectionCounts;
 use crate::members::peer::PeerCounts;
@@ -44,6 +45,10 @@ pub struct Picker {
     least: LeastConnections,
     rate: Rate,
     answer_rate: Rate,
+    /// For the retries after refusals.
+    pub retry_budget: RetryBudget,
+    /// When [`Picker::review_silence`] is due.
+    review_at: f64,
     /// For [`Strategy::OwnZone`].
     zone: Option<OwnZone>,
     peak: rendezvous::Peak,
@@ -89,6 +94,8 @@ impl Picker {
             least: LeastConnections::new(),
             rate: Rate::default(),
             answer_rate: Rate::default(),
+            retry_budget: RetryBudget::default(),
+            review_at: f64::INFINITY,
             peak: rendezvous::Peak::default(),
             rng: fastrand::Rng::with_seed(seed),
         };
@@ -237,13 +244,16 @@ impl Picker {
             Choice::OutOfTurn(_) | Choice::Wait => {}
         }
         self.rate.add(1.0, now);
+        if request.excluded.is_empty() {
+            self.retry_budget.record_first_attempt();
+        }
         self.record_peak();
         let context = self.context(index);
         let is_silent = self.table.listed()[index].is_silent();
         let (row, ticket) = self.table.dispatch(index, now);
         let (key, endpoint) = (row.key, row.id);
         let why = match row.eligibility {
-            Eligibility::Trial | Eligibility::Expected => PickReason::HalfOpen,
+            Eligibility::Trial => PickReason::HalfOpen,
             _ if is_silent => PickReason::LastResort,
             Eligibility::Unproven => PickReason::Unproven,
             Eligibility::LastResort => PickReason::LastResort,
@@ -288,50 +298,35 @@ impl Picker {
             .is_none_or(|key| self.table.row(key).backlog.answered_at >= self.seconds(since))
     }
 
-    /// Call this when a CONNECT from `sent_at` has had no answer for [`SILENT_AFTER`]. Returns whether the endpoint has
-    /// answered nobody since. It is then silent until it answers.
-    pub fn check_silence(&mut self, id: EndpointId, sent_at: Instant) -> bool {
-        let key = self.table.key_of(id).filter(|_| !self.has_answered_since(id, sent_at));
-        let now = self.seconds(sent_at + SILENT_AFTER);
-        key.is_some_and(|key| {
-            let has_spare = self.table.has_spare(now);
-            let row = self.table.row_mut(key);
-            row.is_worth_avoiding(has_spare, now) && row.mark_silent()
-        })
-    }
-
-    /// A client is about to leave its unanswered CONNECT. `true`: keep the connection, and report its end with [`Picker::end_watch`].
-    /// Otherwise impatient clients would hide a broker that hangs. One connection for each endpoint is enough.
-    pub fn begin_watch(&mut self, key: SlotKey) -> bool {
-        self.table.row_mut(key).backlog.silence.begin_watch()
-    }
-
-    /// The kept connection has ended. `answered_at`: when the broker answered there, if it did.
-    pub fn end_watch(&mut self, id: EndpointId, answered_at: Option<Instant>) {
-        let Some(key) = self.table.key_of(id) else {
-            return;
-        };
-        if let Some(at) = answered_at {
-            let at = self.seconds(at);
-            self.table.record_answer(key, at);
+    /// A CONNECT from `sent_at` has no answer yet. Call it once, whether its client waits or has left. Returns whether
+    /// [`Picker::review_silence`] is due sooner than it has said.
+    pub fn record_unanswered(&mut self, key: SlotKey, sent_at: Instant) -> bool {
+        let sent_s = self.seconds(sent_at);
+        let backlog = &mut self.table.row_mut(key).backlog;
+        if backlog.answered_at >= sent_s {
+            return false;
         }
-        let row = self.table.row_mut(key);
-        row.backlog.silence.end_watch(row.backlog.pending);
-        row.update_precedence();
+        backlog.silence.record_unanswered(sent_s);
+        let before = self.review_at;
+        self.review_at = before.min(backlog.silence.next_halving());
+        let unanswered_at = &mut self.table.ledger_mut(key).unanswered_at;
+        *unanswered_at = Some(sent_at).max(*unanswered_at);
+        self.review_at < before
     }
 
-    /// The endpoints that clients avoid because they do not answer.
-    pub fn silent_endpoints(&self) -> Vec<EndpointId> {
-        self.table.listed().iter().filter(|row| row.is_silent()).map(|row| row.id).collect()
-    }
-
-    /// Gives silent endpoints their next trial when that is due. Call it every second while one is silent.
-    pub fn review_silence(&mut self, now: Instant) {
-        let now = self.seconds(now);
-        for row in self.table.listed_mut().iter_mut().filter(|row| row.is_silent()) {
-            row.backlog.silence.review(row.backlog.pending, now);
-            row.update_precedence();
+    /// The endpoint has answered a CONNECT that its client had left.
+    pub fn record_late_answer(&mut self, id: EndpointId, now: Instant) {
+        if let Some(key) = self.table.key_of(id) {
+            self.table.record_answer(key, self.seconds(now));
         }
+    }
+
+    /// Gives silent endpoints their smaller parts. Returns when to call it again.
+    pub fn review_silence(&mut self, now: Instant) -> Option<Instant> {
+        self.review_at = self.table.review_silence(self.seconds(now));
+        // A little later, so that rounding cannot make the call come too early.
+        let after = Duration::try_from_secs_f64(self.review_at).ok()? + Duration::from_micros(1);
+        Some(self.epoch + after)
     }
 
     /// Counts a failure for [`EndpointTraffic::failures_total`].
@@ -341,15 +336,24 @@ impl Picker {
         }
     }
 
-    /// The endpoints that a client with a single attempt left should pass over: all that have closed a connection without a CONNACK more
-    /// recently than another one, which may be a backup. Two such endpoints are the emptiest, and would get both attempts of every client.
-    pub fn closing_endpoints(&self, excluded: &[EndpointId]) -> Vec<EndpointId> {
+    /// Adds the endpoints that the one retry of a refused client passes over: silent ones, where it might wait for minutes, and those that
+    /// have refused their last client. Full brokers are the emptiest, and two of them would get both attempts of every client.
+    ///
+    /// When all have refused, that is forgotten. The retries then go round, and find the one broker that has only refused a bad client.
+    pub fn aim_retry(&mut self, excluded: &mut Vec<EndpointId>) {
+        let rows = self.table.listed();
+        excluded.extend(rows.iter().filter(|row| row.is_silent()).map(|row| row.id));
         let is_good =
             |row: &&Row| row.evaluate(excluded).is_ok_and(|precedence| precedence < SILENT);
-        let good = self.table.listed().iter().filter(is_good);
-        let closes = good.map(|row| (row.id, self.table.ledger(row.key).closed_at));
-        let earliest = closes.clone().map(|(_, at)| at).min().flatten();
-        closes.filter(|(_, at)| *at > earliest).map(|(id, _)| id).collect()
+        let good: Vec<_> = rows.iter().filter(is_good).map(|row| row.key).collect();
+        if good.iter().all(|key| self.table.ledger(*key).has_refused) {
+            for key in good {
+                self.table.ledger_mut(key).has_refused = false;
+            }
+        } else {
+            let refusing = good.into_iter().filter(|key| self.table.ledger(*key).has_refused);
+            excluded.extend(refusing.map(|key| self.table.row(key).id));
+        }
     }
 
     /// Whether another endpoint than that of `key` and the `excluded` ones can be picked, if only as a last resort. One that has left its
@@ -399,30 +403,11 @@ impl Picker {
 
     /// Records the latency of the client that is established next.
     pub fn record_latency(&mut self, key: SlotKey, latency: Duration, now: Instant) {
-        let now = self.seconds(now);
-        let row = self.table.row_mut(key);
-        row.backlog.latency = latency.as_secs_f64();
-        row.backlog.logins.record_answer(
-            row.backlog.latency,
-            row.backlog.pending,
-            !row.backlog.queue.is_empty(),
-            now,
-        );
         self.table.ledger_mut(key).answer_times.record(latency);
-        self.answer_rate.add(1.0, now);
+        self.answer_rate.add(1.0, self.seconds(now));
     }
 
-    /// A client has closed after it had `waited` for the answer to its CONNECT. Its connection is still counted.
-    pub fn record_departure(&mut self, key: SlotKey, waited: Duration, now: Instant) {
-        let now = self.seconds(now);
-        // A limit that an operator has set is the only one.
-        if self.settings.pending_max.is_none() {
-            let row = self.table.row_mut(key);
-            row.backlog.logins.record_departure(waited.as_secs_f64(), row.backlog.pending, now);
-        }
-    }
-
-    /// Clients that wait for their logins, at endpoints that cannot keep up with them.
+    /// Clients that wait for their logins, at endpoints that have a long queue for `pending_max`.
     pub fn awaiting_logins(&self, now: Instant) -> u32 {
         self.table.awaiting_logins(self.seconds(now))
     }
@@ -437,11 +422,6 @@ impl Picker {
         self.table.listed().iter().any(Row::is_calm)
     }
 
-    /// When the endpoint of a live connection last accepted a client.
-    pub fn last_success(&mut self, key: SlotKey) -> Option<Instant> {
-        self.table.ledger_mut(key).last_success
-    }
-
     /// A pending connection failed. True if it was the last one of a vanished endpoint.
     pub fn failed(&mut self, key: SlotKey, failure: ConnectFailure, now: Instant) -> bool {
         if failure != ConnectFailure::Local {
@@ -454,9 +434,7 @@ impl Picker {
     /// An attempt failed in a way that the client may have caused: it is neither counted until [`Picker::count_failure`], nor held
     /// against the endpoint until [`Picker::blame`]. Returns the same as [`Picker::failed`].
     pub fn suspected(&mut self, key: SlotKey, failure: ConnectFailure, now: Instant) -> bool {
-        if failure == ConnectFailure::ClosedBeforeConnack {
-            self.table.ledger_mut(key).closed_at = Some(now);
-        }
+        self.table.ledger_mut(key).has_refused |= failure.is_refusal();
         if failure != ConnectFailure::Local && !failure.is_slowness() {
             let now = self.seconds(now);
             self.table.record_answer(key, now);
@@ -484,7 +462,7 @@ impl Picker {
 
     /// Whether the endpoint of a live connection is on trial after an ejection.
     pub fn is_on_trial(&self, key: SlotKey) -> bool {
-        self.table.row(key).eligibility.is_on_trial()
+        self.table.row(key).eligibility == Eligibility::Trial
     }
 
     /// Counts an ejection for [`EndpointTraffic::ejections_total`].

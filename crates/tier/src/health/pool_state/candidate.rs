@@ -1,11 +1,10 @@
-//! One endpoint of a pool: all verdicts on it, and the resulting view.
+//! One endpoint of a pool: collects all verdicts on it, and publishes its view. `state` has the rules between the two.
 
-use super::cause::Cause;
 use super::good_probes::GoodProbes;
 use super::newcomer::Newcomer;
+use super::state::Cause;
 use super::streak::Streak;
-use super::{Effects, Transition, takes_connections};
-use crate::balance::{Eligibility, Listing, SILENT_AFTER};
+use super::{Effects, Transition};
 use crate::endpoint::{EndpointId, Target};
 use crate::event::{PeerVerdict, ProbeResult};
 use crate::health::failure_kind::FailureKind;
@@ -20,19 +19,22 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is the finding of another source")]
 pub(super) struct Candidate {
     pub(super) vanished: bool,
-    health: HealthState,
+    pub(super) health: HealthState,
     /// The verdict of `health` comes from other members.
-    relayed: bool,
+    pub(super) relayed: bool,
     pub(super) outlier: Outlier,
     /// The reports of the live members that have a verdict.
-    peers: PeerVerdict,
+    pub(super) peers: PeerVerdict,
     rechecked_at: Option<Instant>,
     /// Its share of new connections, and why it is reduced.
     pub(super) slowness: (ShareFactor, String),
     /// As the picker has found it.
     pub(super) is_silent: bool,
+    /// The broker has accepted the last probe as a client.
+    accepts_probe: bool,
     /// Failures of clients since the last success.
     pub(super) streak: Streak,
     pub(super) good_probes: GoodProbes,
@@ -40,7 +42,7 @@ pub(super) struct Candidate {
     /// What the routing probe means for it now.
     pub(super) standing: RoutingStanding,
     /// The cause of the last published state.
-    cause: Cause,
+    pub(super) cause: Cause,
     /// The target from discovery, without an operator's changes.
     discovered: Target,
     set: Override,
@@ -58,6 +60,7 @@ impl Candidate {
             rechecked_at: None,
             slowness: <(ShareFactor, String)>::default(),
             is_silent: false,
+            accepts_probe: false,
             streak: Streak::default(),
             good_probes: GoodProbes::default(),
             newcomer: Newcomer::default(),
@@ -86,6 +89,7 @@ impl Candidate {
     }
 
     fn record_probe(&mut self, result: &ProbeResult) {
+        self.accepts_probe = matches!(result, ProbeResult::Accepted(_));
         self.good_probes.record(result);
         self.outlier.probed(self.good_probes.is_last_good());
     }
@@ -118,20 +122,8 @@ impl Candidate {
         }
     }
 
-    fn is_untried(&self) -> bool {
+    pub(super) fn is_untried(&self) -> bool {
         self.outlier.phase() == OutlierPhase::Untried
-    }
-
-    /// See [`EndpointSnapshot::used_as`]. Probes may have ended a trial, but its first client still comes alone.
-    fn used_as(&self, cause: Cause) -> Option<Eligibility> {
-        let trial =
-            if self.outlier.has_recovered() { Eligibility::Expected } else { Eligibility::Trial };
-        match cause {
-            Cause::Trial => Some(trial),
-            Cause::NoProbe => self.newcomer.used_as(),
-            Cause::Healthy | Cause::Slowness if self.is_untried() => Some(trial),
-            _ => None,
-        }
     }
 
     /// Failures of clients during the outage say nothing about the endpoint now.
@@ -211,7 +203,7 @@ impl Candidate {
     }
 
     /// Whether most live members report this. This one is among them, and does not.
-    fn most_peers_report(&self, count: fn(&PeerVerdict) -> u16) -> bool {
+    pub(super) fn most_peers_report(&self, count: fn(&PeerVerdict) -> u16) -> bool {
         u32::from(count(&self.peers)) * 2 > u32::from(self.peers.seen) + 1
     }
 
@@ -229,83 +221,6 @@ impl Candidate {
             self.rechecked_at = Some(now);
         }
         due
-    }
-
-    fn cause(&self, drained: bool) -> Cause {
-        match self.verdict(drained) {
-            Cause::Healthy | Cause::Slowness if self.is_silent => Cause::Silent,
-            cause => cause,
-        }
-    }
-
-    /// The cause apart from silence, which the picker applies by itself.
-    fn verdict(&self, drained: bool) -> Cause {
-        let verdict = self.health.verdict();
-        if self.vanished {
-            Cause::Vanished
-        } else if verdict == ReportedHealth::Down {
-            Cause::Probes
-        } else if drained {
-            Cause::Operator
-        } else if verdict == ReportedHealth::Evacuating {
-            Cause::Evacuating
-        } else if self.most_peers_report(|verdict| verdict.evacuating) {
-            Cause::EvacuatingElsewhere
-        } else if verdict == ReportedHealth::Full {
-            Cause::Full
-        } else if self.standing == RoutingStanding::CutOff {
-            Cause::CutOff
-        } else if matches!(self.outlier.phase(), OutlierPhase::Ejected { .. }) {
-            Cause::Failures
-        } else if self.standing == RoutingStanding::Awaited && verdict == ReportedHealth::Up {
-            Cause::Awaited
-        } else if self.outlier.phase() == OutlierPhase::Trial {
-            Cause::Trial
-        } else if verdict == ReportedHealth::PortOnly {
-            Cause::PortOnly
-        } else if verdict == ReportedHealth::Unproven {
-            Cause::NoProbe
-        } else if self.is_down_for_peers() {
-            Cause::DownElsewhere
-        } else if self.slowness.0 != ShareFactor::WHOLE {
-            Cause::Slowness
-        } else {
-            Cause::Healthy
-        }
-    }
-
-    /// A description of the cause, without times.
-    fn why(&self, cause: Cause) -> String {
-        let peers = &self.peers;
-        match cause {
-            Cause::Vanished => "no longer in discovery's answer".to_owned(),
-            Cause::Probes | Cause::Evacuating | Cause::Full | Cause::PortOnly => {
-                self.health.why().to_owned()
-            }
-            Cause::Operator => "drained by an operator".to_owned(),
-            Cause::EvacuatingElsewhere => {
-                format!("evacuating, as {} of {} other instances see", peers.evacuating, peers.seen)
-            }
-            Cause::CutOff => "does not exchange messages with its cluster".to_owned(),
-            Cause::Awaited => "has not exchanged messages with its cluster yet".to_owned(),
-            Cause::Failures => self.outlier.why().to_owned(),
-            Cause::Trial => self.outlier.why_on_trial(),
-            Cause::NoProbe => "no probe has answered yet".to_owned(),
-            Cause::DownElsewhere => format!(
-                "{} of {} instances call it down, this one does not",
-                peers.down,
-                u32::from(peers.seen) + 1
-            ),
-            Cause::Silent => format!(
-                "has answered no client for {} s or more, and is a last resort until it does",
-                SILENT_AFTER.as_secs()
-            ),
-            Cause::Slowness => {
-                let percent = self.slowness.0.share() * 100.0;
-                format!("{percent:.0} % of its share: {}", self.slowness.1)
-            }
-            Cause::Healthy => String::new(),
-        }
     }
 
     fn failure(&self, cause: Cause) -> Option<FailureKind> {
@@ -340,30 +255,6 @@ impl Candidate {
         }
     }
 
-    /// Whether it is tried when no better endpoint is available; see [`EndpointSnapshot::last_resort`].
-    fn is_last_resort(&self, cause: Cause, drained: bool) -> bool {
-        match cause {
-            Cause::Probes => !drained && (self.relayed || self.health.is_silent()),
-            Cause::Evacuating => self.relayed,
-            // A full broker may have capacity again before the next probe. One with only its port open may be healthy or evacuating, which
-            // only its API could report.
-            Cause::Full
-            | Cause::CutOff
-            | Cause::EvacuatingElsewhere
-            | Cause::Failures
-            | Cause::PortOnly
-            | Cause::Silent => true,
-            _ => false,
-        }
-    }
-
-    /// Whether it takes new connections now, regardless of the published view.
-    pub(super) fn is_usable(&self, drains: &BTreeSet<EndpointId>) -> bool {
-        let cause = self.cause(drains.contains(&self.view.target.id));
-        !matches!(cause, Cause::CutOff | Cause::PortOnly | Cause::Silent)
-            && takes_connections(cause.state())
-    }
-
     /// Whether only its ejection keeps it from taking new connections.
     pub(super) fn would_be_usable(&self, drains: &BTreeSet<EndpointId>) -> bool {
         self.cause(drains.contains(&self.view.target.id)) == Cause::Failures
@@ -378,6 +269,7 @@ impl Candidate {
             || self.until(cause) != view.until
             || drained != view.drain
             || self.shows_silence(cause) != view.is_silent
+            || (view.is_silent && self.accepts_probe) != view.is_silence_disputed
             || self.used_as(cause) != view.used_as
             || self.reported_health() != view.reported_health
             || self.is_last_resort(cause, drained) != view.last_resort
@@ -439,6 +331,7 @@ impl Candidate {
         view.last_resort = last_resort;
         view.used_as = used_as;
         view.is_silent = is_silent;
+        view.is_silence_disputed = is_silent && self.accepts_probe;
         view.dead_since = is_dead.then(|| view.dead_since.unwrap_or(now));
         let is_cut_off = self.standing == RoutingStanding::CutOff;
         view.cut_off_since = is_cut_off.then(|| view.cut_off_since.unwrap_or(now));
@@ -472,17 +365,6 @@ impl Candidate {
             (Cause::NoProbe, _) if former == Cause::Vanished => former.ended().to_owned(),
             _ => self.view.why.clone(),
         }
-    }
-
-    pub(super) fn listing(&self) -> Listing {
-        // The picker ends a silence with the first answer, and does not wait for the next list.
-        let eligibility = match self.cause {
-            Cause::Silent if self.slowness.0 == ShareFactor::WHOLE => Eligibility::Open,
-            Cause::Silent => Eligibility::Degraded(self.slowness.0),
-            _ => self.view.eligibility(),
-        };
-        let Target { id, weight, priority, max_connections, .. } = self.view.target;
-        Listing { id, weight, priority, max_connections, eligibility }
     }
 }
 

@@ -1,14 +1,14 @@
 //! The state of a pool's endpoints: takes discovery's answers, probe results, clients' failures, operators' settings and reports of other
-//! members, and derives one state per endpoint, with the precedence of `cause`.
+//! members, and derives one state per endpoint, by the rules in `state`, which is the file to read first.
 //!
 //! The actor in `pool` provides the clock and the queue. The picker has the connection counts, which come in as [`EndpointTraffic`], read
 //! when the event is applied.
 
 mod candidate;
-mod cause;
 mod good_probes;
 mod newcomer;
 mod notice;
+mod state;
 mod streak;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
@@ -17,9 +17,7 @@ mod tests;
 use crate::balance::{EndpointTraffic, Listing};
 use crate::endpoint::{EndpointId, Target};
 use crate::event::{ConnectFailure, PeerVerdict, PoolEvent, ProbeResult};
-use crate::health::outlier::{
-    CONNACK_TIMEOUT_DIVISOR, OutlierContext, OutlierPhase, OutlierSettings,
-};
+use crate::health::outlier::{OutlierContext, OutlierPhase, OutlierSettings};
 use crate::health::probe_verdict::Thresholds;
 use crate::health::routing::{RoutingStanding, RoutingVerdict};
 use crate::health::snapshot::{EndpointState, PoolSnapshot};
@@ -49,10 +47,6 @@ pub struct PoolStateSettings {
     pub thresholds: Thresholds,
     /// Outlier detection.
     pub outlier: OutlierSettings,
-    /// Time-out of the TCP connect.
-    pub connect_timeout: Duration,
-    /// Time-out of the CONNACK.
-    pub connack_timeout: Duration,
 }
 
 /// A change of an endpoint's state.
@@ -148,8 +142,7 @@ impl PoolState {
                 self.probed_by_peers(id, result);
             }
             PoolEvent::ConnectFailed(id, failure, client) => {
-                let context =
-                    OutlierContext { client, ..self.outlier_context(id, failure, traffic) };
+                let context = OutlierContext { client, ..self.outlier_context(id, traffic) };
                 self.connect_failed(id, failure, &context, now, &mut effects);
                 effects.notices = self.record_failure(id, failure, traffic, now);
             }
@@ -167,7 +160,6 @@ impl PoolState {
             PoolEvent::TrialPassed(id) => {
                 if let Some(candidate) = self.candidates.get_mut(&id) {
                     candidate.outlier.trial_passed(now);
-                    candidate.newcomer.accepted_client();
                 }
                 effects.notices.extend(self.record_success(id, now));
             }
@@ -177,9 +169,7 @@ impl PoolState {
                 }
             }
             PoolEvent::Ejected(id, rest, why) => {
-                // No attempt has failed here, so any failure will do.
-                let may_eject =
-                    self.outlier_context(id, ConnectFailure::Refused, traffic).may_eject;
+                let may_eject = self.outlier_context(id, traffic).may_eject;
                 if may_eject && let Some(candidate) = self.candidates.get_mut(&id) {
                     let rest = rest.min(self.settings.outlier.ejection_max);
                     candidate.outlier.resume(now + rest, why);
@@ -351,32 +341,16 @@ impl PoolState {
         }
     }
 
-    fn outlier_context(
-        &self,
-        id: EndpointId,
-        failure: ConnectFailure,
-        traffic: &[EndpointTraffic],
-    ) -> OutlierContext {
+    fn outlier_context(&self, id: EndpointId, traffic: &[EndpointTraffic]) -> OutlierContext {
         let present = || self.candidates.values().filter(|candidate| !candidate.vanished);
         let ejected = present()
             .filter(|candidate| matches!(candidate.outlier.phase(), OutlierPhase::Ejected { .. }))
             .count();
-        let timeout = match failure {
-            ConnectFailure::DialTimeout => self.settings.connect_timeout,
-            _ => self.settings.connack_timeout / CONNACK_TIMEOUT_DIVISOR,
-        };
         OutlierContext {
             failures_in_row: traffic
                 .iter()
                 .find(|endpoint| endpoint.id == id)
                 .map_or(u32::MAX, |endpoint| endpoint.failures_in_row),
-            others_succeeded: traffic
-                .iter()
-                .filter(|endpoint| endpoint.id != id)
-                .filter_map(|endpoint| endpoint.last_success)
-                .max(),
-            // Reduced by a quarter, so that a success from just before all endpoints stopped does not count as a faster reply.
-            timeout_min: timeout * 3 / 4,
             may_eject: self.has_other_usable(id)
                 && ejected < self.settings.outlier.ejected_max(present().count()),
             client: None,
@@ -431,7 +405,7 @@ impl PoolState {
             candidate.outlier.tick(now);
             candidate.is_silent = false;
         }
-        for silent in traffic.iter().filter(|endpoint| endpoint.is_silent) {
+        for silent in traffic.iter().filter(|endpoint| endpoint.overdue > 0) {
             if let Some(candidate) = self.candidates.get_mut(&silent.id) {
                 candidate.is_silent = true;
             }

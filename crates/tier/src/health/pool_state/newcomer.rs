@@ -5,7 +5,6 @@
 
 use super::PoolState;
 use super::candidate::Candidate;
-use crate::balance::Eligibility;
 
 /// The standing of an endpoint without a probe result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,27 +14,8 @@ pub(super) enum Newcomer {
     Added,
     /// No endpoint is proven.
     AmongUnproven,
-    /// One of them is proven now. This one keeps its share, and its first client comes alone in case it is dead.
+    /// One of them is proven now. This one keeps its share.
     Overtaken,
-    /// It has accepted that client.
-    Serving,
-}
-
-impl Newcomer {
-    /// `None`: like any unproven endpoint.
-    pub(super) const fn used_as(self) -> Option<Eligibility> {
-        match self {
-            Self::Added | Self::AmongUnproven => None,
-            Self::Overtaken => Some(Eligibility::Expected),
-            Self::Serving => Some(Eligibility::Open),
-        }
-    }
-
-    pub(super) fn accepted_client(&mut self) {
-        if *self == Self::Overtaken {
-            *self = Self::Serving;
-        }
-    }
 }
 
 impl PoolState {

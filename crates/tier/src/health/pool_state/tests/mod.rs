@@ -28,8 +28,6 @@ impl Fixture {
             name: "emqx".into(),
             thresholds: Thresholds { rise: 2, fall: 3 },
             outlier: OutlierSettings::default(),
-            connect_timeout: Duration::from_secs(2),
-            connack_timeout: Duration::from_secs(5),
         };
         let traffic = (1..=endpoints)
             .map(|index| EndpointTraffic { listed: true, ..EndpointTraffic::zero(id(index)) })
@@ -264,21 +262,6 @@ fn an_ejected_endpoint_is_tried_when_nothing_else_is_left() {
     assert_eq!(fixture.states(), ["half_open", "down"]);
     fixture.fail(1, 5, ConnectFailure::Refused);
     assert_eq!(fixture.states(), ["half_open", "down"]);
-}
-
-#[test]
-fn slowness_of_all_ejects_none() {
-    let mut fixture = Fixture::up(3);
-    let before = fixture.now;
-    fixture.traffic.iter_mut().for_each(|endpoint| endpoint.last_success = Some(before));
-    fixture.now += Duration::from_secs(5);
-    for index in 1..=3 {
-        fixture.fail(index, 20, ConnectFailure::ConnackTimeout);
-    }
-    assert_eq!(fixture.states(), ["up", "up", "up"]);
-    fixture.traffic[1].last_success = Some(fixture.now);
-    fixture.fail(1, 1, ConnectFailure::ConnackTimeout);
-    assert_eq!(fixture.states(), ["ejected", "up", "up"], "another one answered");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Endpoints whose first probe has not ended.
 
 use super::*;
-use Eligibility::{Closed, Expected, Open, Unproven};
+use Eligibility::{Closed, Open, Unproven};
 
 const UP: ProbeResult = ProbeResult::Up(Duration::from_millis(1));
 
@@ -11,7 +11,7 @@ fn the_endpoint_with_the_quickest_first_probe_does_not_get_all_clients() {
     fixture.resolve(3);
     assert_eq!(fixture.eligibilities(), [Unproven; 3]);
     fixture.probe(1, UP);
-    assert_eq!(fixture.eligibilities(), [Open, Expected, Expected]);
+    assert_eq!(fixture.eligibilities(), [Open, Open, Open]);
     fixture.apply(PoolEvent::TrialPassed(id(2)));
     fixture.probe(3, ProbeResult::Down("refused".into()));
     assert_eq!(fixture.eligibilities(), [Open, Open, Closed]);
@@ -32,7 +32,7 @@ fn endpoints_that_replace_all_others_begin_as_at_the_start() {
     let mut fixture = Fixture::up(1);
     fixture.apply(PoolEvent::Resolved(vec![Target::plain(id(2)), Target::plain(id(3))]));
     fixture.probe(2, UP);
-    assert_eq!(fixture.eligibilities(), [Open, Expected]);
+    assert_eq!(fixture.eligibilities(), [Open, Open]);
 }
 
 #[test]
@@ -42,5 +42,5 @@ fn a_proven_backup_does_not_count() {
     fixture.apply(PoolEvent::Resolved(vec![backup, Target::plain(id(2)), Target::plain(id(3))]));
     assert_eq!(fixture.eligibilities(), [Open, Unproven, Unproven]);
     fixture.probe(2, UP);
-    assert_eq!(fixture.eligibilities(), [Open, Open, Expected]);
+    assert_eq!(fixture.eligibilities(), [Open, Open, Open]);
 }

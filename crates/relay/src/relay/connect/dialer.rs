@@ -1,0 +1,125 @@
+//! What the search for a broker needs from the network. The relay provides it with sockets, and the simulation without.
+//!
+//! An implementation only sends and receives. Every decision is on the other side of this seam.
+
+use tidegate_brokers::pool::{LateAnswer, Slot};
+use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::event::ConnectFailure;
+use tokio::time::Instant;
+
+/// Connects one client to brokers.
+pub trait Dialer {
+    /// A connection to a broker.
+    type Link: BrokerLink;
+
+    /// The timer of the client's thread.
+    fn sleep_until(&self, at: Instant) -> impl Future<Output = ()>;
+
+    /// Opens TCP and TLS by the `deadline`. It moves that by the time which it spends in a queue of ours.
+    fn reach(
+        &self,
+        endpoint: EndpointId,
+        deadline: &mut Instant,
+    ) -> impl Future<Output = Result<Self::Link, ConnectFailure>>;
+
+    /// Opens the WebSocket, in a pool that has one.
+    fn upgrade(
+        &self,
+        link: &mut Self::Link,
+        endpoint: EndpointId,
+    ) -> impl Future<Output = Result<(), ConnectFailure>>;
+
+    /// Sends the CONNECT, and reads the answer. Cancel-safe: another call goes on with the same exchange.
+    fn exchange(
+        &self,
+        link: &mut Self::Link,
+    ) -> impl Future<Output = Result<BrokerAnswer, AttemptFailure>>;
+
+    /// Counts an attempt after the first.
+    fn count_retry(&self);
+}
+
+/// A connection to a broker that has not answered the CONNECT.
+pub trait BrokerLink {
+    /// Sends a DISCONNECT. A broker that is only slow accepts the client later, and would publish its will when the connection ends.
+    fn cancel_will(&mut self);
+
+    /// Closes the sending side.
+    fn close_sending(&mut self);
+
+    /// The client no longer reads it.
+    fn leave(&mut self);
+
+    /// Keeps the connection open, even after this is dropped, until the broker answers.
+    fn late_answer(&mut self) -> LateAnswer;
+
+    /// Whether the broker has closed its side.
+    fn has_closed(&self) -> bool;
+}
+
+/// What a broker has decided about a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BrokerVerdict {
+    /// The client is in, or goes on with its enhanced authentication.
+    Accepted,
+    /// Refused with this code, as any other broker would do.
+    Refused(u8),
+}
+
+/// The keep-alive after a broker's answer.
+#[derive(Clone, Copy, Debug)]
+pub enum KeepAlive {
+    /// The broker's if its CONNACK has one, else the client's.
+    Server(Option<u16>),
+    /// There was no CONNACK.
+    Unknown,
+}
+
+/// An answer that ends the search.
+#[derive(Debug)]
+pub struct BrokerAnswer {
+    /// Its meaning.
+    pub verdict: BrokerVerdict,
+    /// Its bytes, for the client.
+    pub reply: Vec<u8>,
+    /// Its keep-alive.
+    pub keep_alive: KeepAlive,
+}
+
+/// A broker that has answered the client.
+pub(crate) struct FoundBroker<L> {
+    pub(crate) slot: Slot,
+    pub(crate) endpoint: EndpointId,
+    pub(crate) link: L,
+    pub(crate) answer: BrokerAnswer,
+}
+
+/// Why one attempt failed.
+#[derive(Debug)]
+pub struct AttemptFailure {
+    /// The cause.
+    pub kind: ConnectFailure,
+    /// The CONNACK, if there was one.
+    pub reply: Vec<u8>,
+    /// The broker has read the CONNECT and closed in order, as brokers do with a malformed one (3.1.1 [MQTT-3.1.4-1]), and some with a wrong
+    /// password. It has not crashed.
+    pub is_orderly_close: bool,
+}
+
+impl From<ConnectFailure> for AttemptFailure {
+    fn from(kind: ConnectFailure) -> Self {
+        Self { kind, reply: Vec::new(), is_orderly_close: false }
+    }
+}
+
+/// How a client has closed before its CONNACK.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientEnd {
+    /// It has gone for certain.
+    Reset,
+    /// It has closed its sending side.
+    Closed {
+        /// It has sent something after its CONNECT.
+        has_sent_more: bool,
+    },
+}

@@ -1,0 +1,491 @@
+//! The real [`Dialer`]: connects to a broker, sends PROXY header and CONNECT, and reads the answer.
+
+use super::attempt::timeout_failure;
+use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, Dialer, KeepAlive};
+use super::handshake::{self, HandshakeError};
+use super::pending_client::ConnectInfo;
+use crate::relay::connection::Connection;
+use crate::relay::context::ListenerContext;
+use crate::relay::forward::framing::Framing;
+use crate::relay::forward::stream::Stream;
+use crate::relay::socket::Socket;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tidegate_brokers::pool::{
+    LateAnswer, Lease, ProxyProtocol, Settings as PoolSettings, Transport, WsUpstream,
+};
+use tidegate_runtime::dual_stack::ATTEMPT_DELAY;
+use tidegate_runtime::error_chain::Chain;
+use tidegate_runtime::local_addresses;
+use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::event::ConnectFailure;
+use tidegate_tls::{OutboundTls, TlsFacts};
+use tidegate_wire::buffers::with_scratch;
+use tidegate_wire::mqtt::{DISCONNECT, Decoded, FirstReply, decode_first_reply};
+use tidegate_wire::proxy_protocol::{Header, TlsInfo, Tlvs, encode_v1, encode_v2};
+use tidegate_wire::websocket::{
+    DEFAULT_PATH, Upgrade, UpgradeRequest, UpgradeResponseError, read_response,
+};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+
+/// A broker that closes within this time has not crashed: reading a CONNECT takes microseconds.
+const REJECTION_TIME_MAX: Duration = Duration::from_millis(100);
+
+/// A connection to a broker, until that has answered.
+pub(crate) struct SocketLink {
+    pub(crate) stream: Stream,
+    /// Its source port, if addresses are leased.
+    pub(crate) lease: Option<Lease>,
+    /// What the broker has sent so far.
+    received: Vec<u8>,
+    /// The time of the TCP handshake.
+    round_trip: Duration,
+    sent_at: Option<Instant>,
+}
+
+impl BrokerLink for SocketLink {
+    fn cancel_will(&mut self) {
+        // A broker that has not taken the whole CONNECT knows no will.
+        if self.stream.unsent() == 0 {
+            let _gone =
+                with_scratch(|scratch| self.stream.poll_send_copy(DISCONNECT, &mut scratch.sealed));
+        }
+    }
+
+    fn close_sending(&mut self) {
+        // The end must be sent now, even if the broker has not taken all before it.
+        if self.stream.poll_shutdown().is_pending() {
+            let _failed = self.stream.socket().shut_down();
+        }
+    }
+
+    fn leave(&mut self) {
+        // The socket may outlive this connection, so it must not wake the worker any more.
+        self.stream.socket().unwatch();
+    }
+
+    /// A reply counts, and a reset, which a broker sends when it has restarted. A plain close shows nothing: a proxy in front of the
+    /// broker, or a broker that waits for a lock, may only be following our own.
+    fn late_answer(&mut self) -> LateAnswer {
+        let socket = self.stream.socket().duplicate();
+        Box::pin(async {
+            // Without a descriptor, the next clients have to find out.
+            let Ok(stream) = socket.and_then(|socket| TcpStream::from_std(socket.into())) else {
+                return false;
+            };
+            match stream.peek(&mut [0]).await {
+                Ok(count) => count > 0,
+                Err(error) => error.kind() == io::ErrorKind::ConnectionReset,
+            }
+        })
+    }
+
+    fn has_closed(&self) -> bool {
+        self.stream.peer_has_closed()
+    }
+}
+
+/// What the connections of one client to brokers are made from.
+pub(crate) struct SocketDialer<'a> {
+    pub(crate) connection: &'a Arc<Connection>,
+    pub(crate) context: &'a ListenerContext,
+    pub(crate) pool: &'a PoolSettings,
+    /// `None` on a `tcp` listener.
+    pub(crate) connect_info: Option<&'a ConnectInfo>,
+    /// What a `tcp` client has sent so far.
+    pub(crate) early: &'a [u8],
+    pub(crate) peer: SocketAddr,
+    pub(crate) local: Option<SocketAddr>,
+    pub(crate) proxy_tlvs: &'a [u8],
+    pub(crate) tls: Option<&'a TlsFacts>,
+    pub(crate) upgrade: Option<&'a Upgrade>,
+}
+
+impl Dialer for SocketDialer<'_> {
+    type Link = SocketLink;
+
+    fn sleep_until(&self, at: Instant) -> impl Future<Output = ()> {
+        self.connection.waker.sleep_until(at)
+    }
+
+    async fn reach(
+        &self,
+        endpoint: EndpointId,
+        deadline: &mut Instant,
+    ) -> Result<SocketLink, ConnectFailure> {
+        let started = Instant::now();
+        let mut lease = None;
+        let mut stream = self.connect(endpoint, started, *deadline, &mut lease).await?;
+        let round_trip = started.elapsed();
+        let mut received = Vec::new();
+        if let Some(outbound) = &self.context.outbound {
+            // Boxed because connections to brokers without TLS would be as large.
+            received =
+                Box::pin(self.tls_handshake(&mut stream, endpoint, outbound, deadline)).await?;
+        }
+        Ok(SocketLink { stream, lease, received, round_trip, sent_at: None })
+    }
+
+    async fn upgrade(
+        &self,
+        link: &mut SocketLink,
+        endpoint: EndpointId,
+    ) -> Result<(), ConnectFailure> {
+        if let Transport::Ws(upstream) = &self.pool.transport {
+            let received = std::mem::take(&mut link.received);
+            link.received =
+                self.upgrade_to_websocket(&mut link.stream, endpoint, upstream, received).await?;
+        }
+        Ok(())
+    }
+
+    /// A `tcp` client has no CONNECT, and is joined when its first bytes are sent.
+    async fn exchange(&self, link: &mut SocketLink) -> Result<BrokerAnswer, AttemptFailure> {
+        let sent = self.send_first_bytes(link).await;
+        let Some(connect_info) = self.connect_info else {
+            sent.map_err(|_error| ConnectFailure::Refused)?;
+            let reply = std::mem::take(&mut link.received);
+            return Ok(BrokerAnswer {
+                verdict: BrokerVerdict::Accepted,
+                reply,
+                keep_alive: KeepAlive::Unknown,
+            });
+        };
+        if sent.is_err() {
+            return Err(self.judge_close(link, false).await);
+        }
+        loop {
+            match link.stream.read_into(&mut link.received).await {
+                Ok(0) => return Err(self.judge_close(link, link.received.is_empty()).await),
+                Err(_) => return Err(self.judge_close(link, false).await),
+                Ok(_) => {}
+            }
+            if let Some(answer) = self.decode_answer(&mut link.received, connect_info)? {
+                return Ok(answer);
+            }
+        }
+    }
+
+    fn count_retry(&self) {
+        self.context.tallies.retries.add(1);
+    }
+}
+
+impl SocketDialer<'_> {
+    /// The first bytes for the broker after the PROXY header.
+    pub(crate) fn first_bytes(&self) -> &[u8] {
+        self.connect_info.map_or(self.early, |connect_info| connect_info.bytes.as_slice())
+    }
+
+    /// Connects from the least used source address of the pool, and from the next one if its ports are used up.
+    async fn dial(
+        &self,
+        endpoint: EndpointId,
+        to: SocketAddr,
+        lease: &mut Option<Lease>,
+    ) -> io::Result<Socket> {
+        let mut from: Vec<_> =
+            local_addresses::for_broker(&self.pool.source_addresses, to).collect();
+        loop {
+            if !from.is_empty() {
+                *lease = self.context.pool.lease(endpoint, from.iter().copied());
+            }
+            let address = lease.as_ref().map(Lease::address);
+            match Socket::dial(to, address, self.connection).await {
+                Err(error) if local_addresses::is_used_up(&error) && from.len() > 1 => {
+                    from.retain(|other| Some(*other) != address);
+                }
+                dialled => return dialled,
+            }
+        }
+    }
+
+    /// Connects to the address at which the broker was reached last. Its others get little time, because the broker is more likely dead.
+    async fn connect(
+        &self,
+        endpoint: EndpointId,
+        started: Instant,
+        deadline: Instant,
+        lease: &mut Option<Lease>,
+    ) -> Result<Stream, ConnectFailure> {
+        let dual_stack = &self.context.pool.dual_stack;
+        let current = dual_stack.current(endpoint);
+        let failure = match self.connect_to(endpoint, current, started, deadline, lease).await {
+            Ok(stream) => return Ok(stream),
+            Err(failure) => failure,
+        };
+        if let Some(addresses) = dual_stack.addresses(endpoint) {
+            for other in addresses.except(current) {
+                let now = Instant::now();
+                let by = deadline.min(now + ATTEMPT_DELAY);
+                *lease = None;
+                if let Ok(stream) = self.connect_to(endpoint, other, now, by, lease).await {
+                    addresses.prefer(other);
+                    return Ok(stream);
+                }
+            }
+        }
+        Err(failure)
+    }
+
+    async fn connect_to(
+        &self,
+        endpoint: EndpointId,
+        to: SocketAddr,
+        started: Instant,
+        deadline: Instant,
+        lease: &mut Option<Lease>,
+    ) -> Result<Stream, ConnectFailure> {
+        let timeout = self.pool.connect_timeout;
+        let dial = self.dial(endpoint, to, lease);
+        let by = deadline.min(started + timeout);
+        match self.connection.waker.timeout_at(by, dial).await {
+            Ok(Ok(socket)) => Ok(Stream::plain(socket)),
+            Ok(Err(error)) => Err(dial_failure(&error)),
+            Err(_elapsed) => Err(timeout_failure(ConnectFailure::DialTimeout, timeout, started)),
+        }
+    }
+
+    /// Sends header and CONNECT in one segment: EMQX waits for the header before it reads on. Cancel-safe, and sends them once.
+    async fn send_first_bytes(&self, link: &mut SocketLink) -> io::Result<()> {
+        link.stream.flush().await?;
+        if link.sent_at.is_some() {
+            return Ok(());
+        }
+        link.sent_at = Some(Instant::now());
+        // With TLS or WebSocket it has been sent already.
+        let header = match (&self.context.outbound, &self.pool.transport) {
+            (None, Transport::Tcp) => self.proxy_header(),
+            _ => Vec::new(),
+        };
+        send(&mut link.stream, &header, self.first_bytes()).await
+    }
+
+    /// Finds out whether a broker that has closed had read the CONNECT. A full one closes without reading, and its kernel answers the
+    /// CONNECT with a reset. That arrives one round trip after the CONNECT was sent.
+    async fn judge_close(&self, link: &mut SocketLink, is_orderly: bool) -> AttemptFailure {
+        let sent_at = link.sent_at.unwrap_or_else(Instant::now);
+        // A broker that closes later may have read the CONNECT, even if it resets. A full one closes before TLS or the WebSocket upgrade.
+        let mut was_read =
+            sent_at.elapsed() >= REJECTION_TIME_MAX || link.stream.plain_socket().is_none();
+        if !was_read && is_orderly {
+            self.sleep_until(sent_at + (link.round_trip * 2).min(REJECTION_TIME_MAX)).await;
+            was_read = link.stream.failure().is_none();
+        }
+        if was_read {
+            AttemptFailure {
+                is_orderly_close: is_orderly,
+                ..ConnectFailure::ClosedBeforeConnack.into()
+            }
+        } else {
+            ConnectFailure::ClosedUnread.into()
+        }
+    }
+
+    /// `None`: the answer is not complete.
+    fn decode_answer(
+        &self,
+        received: &mut Vec<u8>,
+        connect_info: &ConnectInfo,
+    ) -> Result<Option<BrokerAnswer>, AttemptFailure> {
+        let bytes_max = self.context.settings.preface_bytes_max;
+        let (verdict, keep_alive) =
+            match decode_first_reply(received, connect_info.version, bytes_max) {
+                Ok(Decoded::Incomplete { .. }) => return Ok(None),
+                // Enhanced authentication (MQTT 5.0 §4.12) continues between client and broker.
+                Ok(Decoded::Complete { value: FirstReply::Auth, .. }) => {
+                    (BrokerVerdict::Accepted, KeepAlive::Unknown)
+                }
+                Ok(Decoded::Complete { value: FirstReply::Connack(connack), .. }) => {
+                    if connack.is_unavailable() {
+                        let kind = ConnectFailure::ConnackUnavailable(connack.code);
+                        return Err(AttemptFailure {
+                            reply: std::mem::take(received),
+                            ..kind.into()
+                        });
+                    }
+                    if let Some(client_id) = connack.properties.assigned_client_identifier() {
+                        let mut details = self.connection.details();
+                        details.set_client_id(client_id);
+                        details.is_name_assigned = true;
+                    }
+                    if connack.session_present {
+                        self.connection.details().set_subscribed();
+                    }
+                    let verdict = if connack.is_accepted() {
+                        BrokerVerdict::Accepted
+                    } else {
+                        BrokerVerdict::Refused(connack.code)
+                    };
+                    (verdict, KeepAlive::Server(connack.properties.server_keep_alive()))
+                }
+                Err(_) => {
+                    let first = received.first().copied().unwrap_or_default();
+                    return Err(ConnectFailure::NotMqtt(first).into());
+                }
+            };
+        Ok(Some(BrokerAnswer { verdict, reply: std::mem::take(received), keep_alive }))
+    }
+
+    /// The TLS handshake with the broker. The PROXY header is for whatever accepts the connection, so it goes first, unencrypted. The
+    /// broker has `connack_timeout` for each flight. No CONNECT has been sent, so another broker can be tried after that.
+    async fn tls_handshake(
+        &self,
+        stream: &mut Stream,
+        endpoint: EndpointId,
+        outbound: &OutboundTls,
+        deadline: &mut Instant,
+    ) -> Result<Vec<u8>, ConnectFailure> {
+        stream.enqueue(self.proxy_header());
+        let (waker, timeout) = (&self.connection.waker, self.pool.connack_timeout);
+        let begun = Instant::now();
+        let handshaking = async {
+            let tls = outbound.begin(endpoint.addr())?;
+            handshake::with_broker(stream, tls, waker, timeout, deadline).await
+        };
+        handshaking.await.map_err(|error| {
+            let kind = match error {
+                HandshakeError::Silent => {
+                    timeout_failure(ConnectFailure::ConnackTimeout, timeout, begun)
+                }
+                _ => ConnectFailure::TlsFailed,
+            };
+            let error = Chain(&error);
+            tidegate_runtime::debug!(%endpoint, %error, "TLS handshake with broker failed");
+            kind
+        })
+    }
+
+    /// Upgrades the connection to a WebSocket. `received` is what the broker has sent so far. Returns the payload that came right after its
+    /// response.
+    async fn upgrade_to_websocket(
+        &self,
+        stream: &mut Stream,
+        endpoint: EndpointId,
+        upstream: &WsUpstream,
+        mut received: Vec<u8>,
+    ) -> Result<Vec<u8>, ConnectFailure> {
+        let mut key = [0; 16];
+        getrandom::fill(&mut key).map_err(|_error| ConnectFailure::Local)?;
+        let request = self.upgrade_request(endpoint, upstream).request(key);
+        let header = match self.context.outbound {
+            None => self.proxy_header(),
+            Some(_) => Vec::new(),
+        };
+        let closed = |_error| ConnectFailure::ClosedUnread;
+        send(stream, &header, &request).await.map_err(closed)?;
+        let length = loop {
+            match read_response(&received, key) {
+                Ok(Some(length)) => break length,
+                Ok(None) => {}
+                Err(UpgradeResponseError::Status(status)) => {
+                    return Err(ConnectFailure::UpgradeRefused(status));
+                }
+                Err(UpgradeResponseError::NotWebSocket) => {
+                    let first = received.first().copied().unwrap_or_default();
+                    return Err(ConnectFailure::NotMqtt(first));
+                }
+            }
+            if stream.read_into(&mut received).await.map_err(closed)? == 0 {
+                return Err(ConnectFailure::ClosedUnread);
+            }
+        };
+        stream.set_framing(Framing::of_broker().map_err(|_error| ConnectFailure::Local)?);
+        let leftover = stream.open_early(received.split_off(length));
+        leftover.map_err(closed)
+    }
+
+    fn upgrade_request<'w>(
+        &'w self,
+        endpoint: EndpointId,
+        upstream: &'w WsUpstream,
+    ) -> UpgradeRequest<'w> {
+        let target = self.upgrade.map_or(DEFAULT_PATH, |upgrade| &upgrade.target);
+        let tlvs = Tlvs::parse(self.proxy_tlvs).unwrap_or_default();
+        UpgradeRequest {
+            target,
+            path: upstream.path.as_deref(),
+            protocol: self.upgrade.map_or("mqtt", |upgrade| upgrade.protocol),
+            kept: self.upgrade.map_or("", |upgrade| &upgrade.kept),
+            host: endpoint.addr(),
+            client: Some(self.peer),
+            is_tls: self.tls.is_some() || tlvs.terminated_tls().is_some(),
+        }
+    }
+
+    fn proxy_header(&self) -> Vec<u8> {
+        // `PendingClient` has looked up the address if these settings need a header.
+        let (ProxyProtocol::V1 | ProxyProtocol::V2, Some(local)) =
+            (self.pool.proxy_protocol, self.local)
+        else {
+            return Vec::new();
+        };
+        let incoming = Tlvs::parse(self.proxy_tlvs).unwrap_or_default();
+        // If a balancer terminated the client's TLS, the handshake here was the balancer's own.
+        let tls = self.tls.filter(|_| incoming.terminated_tls().is_none());
+        let tls = tls.map(|facts| TlsInfo {
+            version: facts.version,
+            cipher: facts.cipher,
+            alpn: facts.alpn.as_deref(),
+            authority: facts.server_name.as_deref(),
+            client_cn: facts.client_common_name.as_deref(),
+            client_cert_presented: facts.client_certificate,
+            resumed: facts.resumed,
+            verified: facts.client_certificate,
+        });
+        let header = Header { source: self.peer, destination: local, tls, forwarded: incoming };
+        match self.pool.proxy_protocol {
+            ProxyProtocol::V1 => encode_v1(&header),
+            _ => encode_v2(&header),
+        }
+    }
+}
+
+/// Only failures that the endpoint can cause count against it.
+fn dial_failure(error: &io::Error) -> ConnectFailure {
+    use rustix::io::Errno;
+    match error.raw_os_error().map(Errno::from_raw_os_error) {
+        Some(
+            Errno::ADDRNOTAVAIL
+            | Errno::MFILE
+            | Errno::NFILE
+            | Errno::NOBUFS
+            | Errno::NOMEM
+            // The user's limit of epoll watches.
+            | Errno::NOSPC
+            | Errno::ACCESS
+            | Errno::PERM,
+        ) => ConnectFailure::Local,
+        Some(Errno::TIMEDOUT) => ConnectFailure::DialTimeout,
+        _ => ConnectFailure::Refused,
+    }
+}
+
+async fn send(stream: &mut Stream, header: &[u8], bytes: &[u8]) -> io::Result<()> {
+    if header.is_empty() {
+        return stream.send_all(bytes).await;
+    }
+    stream.send_all(&[header, bytes].concat()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::relay::connect::sockets::*;
+
+    #[test]
+    fn a_local_shortage_is_not_the_endpoints_fault() {
+        for (errno, expected) in [
+            (rustix::io::Errno::ADDRNOTAVAIL, ConnectFailure::Local),
+            (rustix::io::Errno::MFILE, ConnectFailure::Local),
+            (rustix::io::Errno::CONNREFUSED, ConnectFailure::Refused),
+            (rustix::io::Errno::HOSTUNREACH, ConnectFailure::Refused),
+            (rustix::io::Errno::TIMEDOUT, ConnectFailure::DialTimeout),
+        ] {
+            let error = io::Error::from_raw_os_error(errno.raw_os_error());
+            assert_eq!(dial_failure(&error), expected, "{errno:?}");
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! How a broker treats a CONNECT. It can hang, be full, refuse, ignore, be slow and have a queue, all at once.
+
+use super::brokers::{BrokerSide, Brokers, Link, LinkEnd};
+use super::threads::{Ms, SimulatedThread, now_ms, sleep_ms};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use std::ops::Range;
+use std::sync::Arc;
+use tokio::sync::{oneshot, watch};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// EMQX's answer when its authenticator has timed out.
+pub(super) const NOT_AUTHORIZED: u8 = 0x87;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    Connack(u8),
+    /// After it has read the CONNECT.
+    Close,
+    /// Without reading it.
+    CloseUnread,
+}
+
+/// What is wrong with a broker for a while. Percentages of devices are the same devices at every broker.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Conduct {
+    pub(super) during: Range<Ms>,
+    /// It reads nothing, and then works off all that has come. If that is soon, it is a stall.
+    pub(super) hangs: bool,
+    /// It takes no more connections than this.
+    pub(super) limit: Option<(usize, Refusal)>,
+    /// Percent of the devices, as at a quota.
+    pub(super) refuses_devices: Option<(u8, Refusal)>,
+    /// Percent of the CONNECTs, by chance.
+    pub(super) refuses_by_chance: Option<(u8, Refusal)>,
+    /// Percent of the devices, whose logins it never answers.
+    pub(super) ignores: u8,
+    /// Each login takes half to one and a half times this, side by side.
+    pub(super) login: Ms,
+    /// Each login takes this long in one queue, apart from this percentage of the devices, which need no check.
+    pub(super) queue: Option<(Ms, u8)>,
+    /// A login that has waited for so long is refused, and still checked.
+    pub(super) refuses_after: Option<Ms>,
+    /// It drops a login whose connection has closed, and does not go on checking it.
+    pub(super) drops_abandoned: bool,
+}
+
+impl Conduct {
+    /// Whether it would now accept a good client at once.
+    pub(super) fn is_healthy(&self, connections: usize) -> bool {
+        let is_full = self.limit.is_some_and(|(max, _)| connections >= max);
+        let refuses_all = self.refuses_devices.is_some_and(|(percent, _)| percent == 100);
+        !self.during.contains(&now_ms())
+            || !(self.hangs || is_full || refuses_all || self.login > 0 || self.queue.is_some())
+    }
+}
+
+/// Whether a device is among so many percent. Each `purpose` has other ones.
+fn is_among(device: usize, percent: u8, purpose: u64) -> bool {
+    xxh3_64_with_seed(&device.to_le_bytes(), purpose) % 100 < percent.into()
+}
+
+/// What all brokers have seen of the logins.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LoginCounts {
+    pub(super) read: u32,
+    pub(super) refused: u32,
+    /// Logins whose connection had closed: those that a broker dropped, and those that it accepted all the same.
+    pub(super) dropped: u32,
+    pub(super) accepted_late: u32,
+}
+
+/// The state of one broker's logins.
+#[derive(Default)]
+pub(super) struct LoginDesk {
+    pub(super) conduct: Conduct,
+    /// It is fair, so it is a queue.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+pub(super) enum Answer {
+    Accepted(BrokerSide),
+    Refused(Refusal),
+}
+
+/// A proxy's side of a connection with a CONNECT. Dropping it closes the connection.
+pub(super) struct Login {
+    /// How the proxy has ended its sending side, if it has.
+    end: watch::Sender<Option<LinkEnd>>,
+    answer: oneshot::Receiver<Answer>,
+}
+
+impl Login {
+    /// Sends the CONNECT. `outside` is the brokers' thread.
+    pub(super) fn send(
+        brokers: &Arc<Mutex<Brokers>>,
+        outside: &SimulatedThread,
+        link: Link,
+    ) -> Self {
+        let (end, ended) = watch::channel(None);
+        let (reply, answer) = oneshot::channel();
+        let brokers = Arc::clone(brokers);
+        let thread = outside.clone();
+        outside.spawn(async move { drop(reply.send(check(&brokers, &thread, link, ended).await)) });
+        Self { end, answer }
+    }
+
+    /// The first call counts.
+    pub(super) fn end(&self, how: LinkEnd) {
+        self.end.send_modify(|end| *end = end.or(Some(how)));
+    }
+
+    /// Cancel-safe.
+    pub(super) async fn answer(&mut self) -> Answer {
+        (&mut self.answer).await.unwrap_or(Answer::Refused(Refusal::Close))
+    }
+
+    pub(super) fn has_answer(&self) -> bool {
+        !self.answer.is_empty()
+    }
+}
+
+impl Drop for Login {
+    fn drop(&mut self) {
+        self.end(LinkEnd::Cut);
+    }
+}
+
+async fn check(
+    brokers: &Arc<Mutex<Brokers>>,
+    outside: &SimulatedThread,
+    link: Link,
+    mut ended: watch::Receiver<Option<LinkEnd>>,
+) -> Answer {
+    let (conduct, turn, latency) = {
+        let mut brokers = brokers.lock();
+        let latency = brokers.latency;
+        let desk = brokers.desks.entry(link.broker).or_default();
+        let conduct = desk.conduct.during.contains(&now_ms()).then(|| desk.conduct.clone());
+        (conduct.unwrap_or_default(), Arc::clone(&desk.turn), latency)
+    };
+    if conduct.hangs {
+        sleep_ms(conduct.during.end - now_ms()).await;
+    }
+    let connections = || brokers.lock().connections(link.broker);
+    let at_limit = || conduct.limit.filter(|(max, _)| connections() >= *max).map(|limit| limit.1);
+    if at_limit() == Some(Refusal::CloseUnread) {
+        return Answer::Refused(Refusal::CloseUnread);
+    }
+    brokers.lock().logins.read += 1;
+    let checked = check_password(conduct.clone(), link.device, turn);
+    // A check that is not dropped goes on, even if the broker has refused its client meanwhile.
+    let mut checked: BoxFuture<'_, _> = if conduct.drops_abandoned {
+        Box::pin(checked)
+    } else if conduct == Conduct::default() {
+        Box::pin(async {})
+    } else {
+        let checked = outside.call(checked);
+        Box::pin(async { checked.await.unwrap_or_default() })
+    };
+    let is_passed = tokio::select! {
+        biased;
+        () = async { drop(ended.wait_for(Option::is_some).await) }, if conduct.drops_abandoned => {
+            brokers.lock().logins.dropped += 1;
+            return Answer::Refused(Refusal::Close);
+        }
+        () = &mut checked => true,
+        () = sleep_ms(conduct.refuses_after.unwrap_or_default()), if conduct.refuses_after.is_some() => false,
+    };
+    drop(checked);
+    let refusal = [
+        (!is_passed).then_some(Refusal::Connack(NOT_AUTHORIZED)),
+        conduct
+            .refuses_devices
+            .filter(|(percent, _)| is_among(link.device, *percent, 0))
+            .map(|one| one.1),
+        conduct
+            .refuses_by_chance
+            .filter(|(percent, _)| fastrand::u8(..100) < *percent)
+            .map(|one| one.1),
+        at_limit(),
+    ];
+    if let Some(refusal) = refusal.into_iter().flatten().next() {
+        brokers.lock().logins.refused += 1;
+        sleep_ms(latency).await;
+        return Answer::Refused(refusal);
+    }
+    let side = BrokerSide::connect(brokers, link);
+    let end = *ended.borrow();
+    if let Some(how) = end {
+        brokers.lock().logins.accepted_late += 1;
+        side.end(how);
+    }
+    sleep_ms(latency).await;
+    if side.is_open() || end.is_some() {
+        Answer::Accepted(side)
+    } else {
+        Answer::Refused(Refusal::Close)
+    }
+}
+
+async fn check_password(conduct: Conduct, device: usize, turn: Arc<tokio::sync::Mutex<()>>) {
+    if is_among(device, conduct.ignores, 1) {
+        std::future::pending::<()>().await;
+    }
+    if let Some((each, _)) = conduct.queue.filter(|(_, quick)| !is_among(device, *quick, 2)) {
+        let _turn = turn.lock().await;
+        if now_ms() < conduct.during.end {
+            sleep_ms(each).await;
+        }
+    }
+    if conduct.login > 0 {
+        sleep_ms(fastrand::u32(conduct.login / 2..=conduct.login * 3 / 2)).await;
+    }
+}
