@@ -6,7 +6,7 @@
 use super::brokers::broker_at;
 use super::devices::Device;
 use super::generated::{play_all, seeds};
-use super::logins::{Conduct, LoginCounts, Refusal};
+use super::logins::{Conduct, LoginCounts, Refusal, is_over_quota};
 use super::threads::{Ms, now_ms, sleep_ms};
 use super::world::{Setup, World};
 use fastrand::Rng;
@@ -25,6 +25,9 @@ const SAMPLE_INTERVAL: Ms = 250;
 /// The fault begins this long after the old devices are in, and the play ends this long after the fault.
 const BEFORE: Ms = 1000;
 const AFTER: Ms = 15_000;
+
+/// A silent broker gets a client after so many rounds over the brokers at most. If it is healthy, that ends the silence.
+const ROUNDS_TO_CLEAR: f64 = 8.0;
 
 /// The pause of a device between two attempts.
 const BACK_OFF: Range<Ms> = 1000..4000;
@@ -75,6 +78,11 @@ impl Guess {
     const fn of(rule: Rule, is_right: bool) -> Self {
         if is_right { Self::Right(rule) } else { Self::Wrong(rule) }
     }
+
+    const fn rule(self) -> Rule {
+        let (Self::Right(rule) | Self::Wrong(rule)) = self;
+        rule
+    }
 }
 
 /// The rows of docs/why.md that a seed has needed.
@@ -82,7 +90,8 @@ impl Guess {
 enum Exception {
     TwoLogins,
     LoneDeviceLosesAttempt,
-    LessLevelAfterGuess,
+    LessLevelAfterSilence,
+    LessLevelAfterSlowness,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -93,6 +102,10 @@ struct Outcome {
     out: f64,
     /// The greatest difference between the connections of brokers that should be level.
     spread: f64,
+    /// Devices that got in while a broker was spared that hung or was slow.
+    diverted: f64,
+    connected: usize,
+    has_seen_silence: bool,
     devices: u32,
     attempts: u32,
     logins: LoginCounts,
@@ -154,24 +167,26 @@ impl Scenario {
         }
     }
 
-    /// Rare states, in which the gate's few seeds would leave a rule unseen.
-    fn examples() -> [Self; 3] {
-        let example = |faulty, conduct, fleet| Self {
+    /// One instance, three brokers, and devices that give up after 3 s.
+    fn example(faulty: usize, conduct: Conduct, fleet: Fleet) -> Self {
+        Self {
             setup: Setup { back_off: BACK_OFF, ..Setup::new(0, 1, 3) },
             old: 2,
             faulty,
             conduct: Conduct { during: BEFORE..45_000, ..conduct },
             fleet,
             patience: Some(3000),
-        };
+        }
+    }
+
+    /// Rare states, in which the gate's few seeds would leave a rule unseen.
+    fn examples() -> [Self; 4] {
+        let none = Conduct::default;
         [
-            example(1, Conduct { login: 1200, ..Conduct::default() }, Fleet::Steady(6)),
-            example(
-                3,
-                Conduct { queue: Some((600, 5)), ..Conduct::default() },
-                Fleet::Burst(80, 0),
-            ),
-            example(3, Conduct { login: 9000, ..Conduct::default() }, Fleet::Burst(40, 0)),
+            Self::example(3, Conduct { ignores: 70, ..none() }, Fleet::Quiet(8, 4000)),
+            Self::example(1, Conduct { login: 1200, ..none() }, Fleet::Steady(6)),
+            Self::example(3, Conduct { queue: Some((600, 5)), ..none() }, Fleet::Burst(80, 0)),
+            Self::example(3, Conduct { login: 9000, ..none() }, Fleet::Burst(40, 0)),
         ]
     }
 
@@ -197,7 +212,9 @@ impl Scenario {
             world.populate((0..old).map(|id| (Device::plain(id), None)), 1).await;
             let start = now_ms();
             let during = start + BEFORE..start + scenario.conduct.during.end;
-            for broker in 0..scenario.faulty {
+            // Each balancer has its own order among equal brokers.
+            let first = fastrand::usize(..world.setup.brokers);
+            for broker in (first..first + scenario.faulty).map(|one| one % world.setup.brokers) {
                 world.brokers.lock().desks.entry(broker).or_default().conduct =
                     Conduct { during: during.clone(), ..scenario.conduct.clone() };
             }
@@ -214,7 +231,7 @@ impl Scenario {
             let mut outcome = Outcome { devices, ..Outcome::default() };
             while now_ms() < end {
                 sleep_ms(SAMPLE_INTERVAL).await;
-                scenario.sample(&world, &mut outcome);
+                scenario.sample(&world, first, &mut outcome);
             }
             outcome.attempts = world.attempts.load(Relaxed);
             outcome.logins = world.brokers.lock().logins;
@@ -222,13 +239,15 @@ impl Scenario {
         })
     }
 
-    fn sample(&self, world: &World, outcome: &mut Outcome) {
+    /// `first` is the first of the faulty brokers.
+    fn sample(&self, world: &World, first: usize, outcome: &mut Outcome) {
         outcome.out = world.away.load(Relaxed) as f64;
         outcome.waited_s += outcome.out * f64::from(SAMPLE_INTERVAL) / 1000.0;
         let mut brokers = world.brokers.lock();
         let counts: Vec<_> = (0..self.setup.brokers).map(|one| brokers.connections(one)).collect();
         // Plain proxies keep brokers that refuse level with the others only by keeping their clients out.
-        let (faulty, healthy) = counts.split_at(if self.refuses() { self.faulty } else { 0 });
+        let from_first = [&counts[first..], &counts[..first]].concat();
+        let (faulty, healthy) = from_first.split_at(if self.refuses() { self.faulty } else { 0 });
         for group in [faulty, healthy] {
             let spread =
                 group.iter().max().zip(group.iter().min()).map_or(0, |(max, min)| max - min);
@@ -238,7 +257,24 @@ impl Scenario {
             brokers.desks.entry(broker).or_default().conduct.is_healthy(counts[broker])
         };
         let healthy: Vec<_> = (0..counts.len()).map(is_healthy).collect();
+        let is_during = brokers.desks[&first].conduct.during.contains(&now_ms());
         drop(brokers);
+        let guesses = self.guesses(world, &healthy);
+        let connected = counts.iter().sum::<usize>();
+        let new = connected.saturating_sub(std::mem::replace(&mut outcome.connected, connected));
+        if [Rule::Silence, Rule::Slowness].iter().any(|rule| guesses.contains(&Guess::Right(*rule)))
+        {
+            outcome.diverted += new as f64;
+        }
+        // That a guess outlasts its fault does not make it a wrong one, except for slowness, which has no other way to be wrong here.
+        let counts = |guess: &Guess| is_during || *guess == Guess::Wrong(Rule::Slowness);
+        outcome.has_seen_silence |= guesses.iter().any(|guess| guess.rule() == Rule::Silence);
+        outcome.guesses.extend(guesses.into_iter().filter(counts));
+    }
+
+    /// The rules that act now. `healthy` is by broker.
+    fn guesses(&self, world: &World, healthy: &[bool]) -> BTreeSet<Guess> {
+        let mut guesses = BTreeSet::new();
         for process in world.running(None) {
             let pool = process.pool();
             for view in &pool.snapshot().borrow().endpoints {
@@ -248,15 +284,16 @@ impl Scenario {
                     _ if view.is_silent => Rule::Silence,
                     _ => continue,
                 };
-                outcome.guesses.insert(Guess::of(rule, !healthy[broker_at(view.id())]));
+                guesses.insert(Guess::of(rule, !healthy[broker_at(view.id())]));
             }
             if !pool.allows_retry() {
-                outcome.guesses.insert(Guess::of(Rule::RetryBudget, !healthy.contains(&true)));
+                guesses.insert(Guess::of(Rule::RetryBudget, !healthy.contains(&true)));
             }
             if pool.failing_logins().is_some() {
-                outcome.guesses.insert(Guess::of(Rule::LoginProblem, self.conduct.queue.is_some()));
+                guesses.insert(Guess::of(Rule::LoginProblem, self.conduct.queue.is_some()));
             }
         }
+        guesses
     }
 
     const fn refuses(&self) -> bool {
@@ -283,9 +320,6 @@ impl Scenario {
             worst + (worst - best).max(worst / 10.0)
         };
         let (mut faults, mut exceptions) = (Vec::new(), BTreeSet::new());
-        let has_guessed = |rule| {
-            tier.guesses.contains(&Guess::Right(rule)) || tier.guesses.contains(&Guess::Wrong(rule))
-        };
         let mut check =
             |what: &str, found: f64, bound: f64, excused: Option<(Exception, f64)>| match excused {
                 _ if found <= bound => {}
@@ -297,7 +331,7 @@ impl Scenario {
         let instances = self.setup.instances as f64;
         let attempt_s =
             f64::from(self.patience.unwrap_or(self.conduct.during.end) + BACK_OFF.end) / 1000.0;
-        let is_lone = matches!(self.fleet, Fleet::Quiet(..)) && has_guessed(Rule::Silence);
+        let is_lone = matches!(self.fleet, Fleet::Quiet(..)) && tier.has_seen_silence;
         let lost =
             |cost: f64| is_lone.then_some((Exception::LoneDeviceLosesAttempt, instances * cost));
         // A device may be seen waiting in one sample, however quick it is.
@@ -309,14 +343,17 @@ impl Scenario {
             lost(attempt_s),
         );
         check("devices that are out", tier.out, bound(|one| one.out), lost(1.0));
-        let has_spared = has_guessed(Rule::Silence) || has_guessed(Rule::Slowness);
-        let less_level = has_spared.then_some((Exception::LessLevelAfterGuess, f64::INFINITY));
-        check("spread", tier.spread, bound(|one| one.spread) + instances, less_level);
-        // Behind a plain proxy, an attempt is one login. A retry that is accepted saves the device a later attempt.
+        let less_level = if tier.has_seen_silence {
+            let until_cleared = ROUNDS_TO_CLEAR * self.setup.brokers as f64 * instances;
+            (Exception::LessLevelAfterSilence, tier.diverted + until_cleared)
+        } else {
+            (Exception::LessLevelAfterSlowness, tier.diverted)
+        };
+        check("spread", tier.spread, bound(|one| one.spread) + instances, Some(less_level));
+        // Behind a plain proxy, an attempt is one login.
         let attempts = f64::from(tier.attempts);
-        let allowed = (100.0 * instances + attempts / 10.0 + f64::from(tier.devices)).min(attempts);
-        let two_logins = (tier.logins.refused > 0).then_some((Exception::TwoLogins, allowed));
-        check("logins", tier.logins.read.into(), attempts, two_logins);
+        let second = Some((Exception::TwoLogins, attempts.min(tier.logins.refused.into())));
+        check("logins", tier.logins.read.into(), attempts, second);
 
         let has_retried = tier.logins.read > tier.attempts;
         let guesses = [
@@ -378,4 +415,46 @@ fn no_conduct_of_brokers_is_worse_than_behind_plain_proxies() {
             assert!(guesses.contains_key(&guess), "no play has seen {guess:?}");
         }
     }
+}
+
+/// Devices over a quota use up the budget, so a full broker is only kept out because the retries of its trials need none.
+#[test]
+fn good_clients_get_in_at_once_beside_a_full_broker_and_many_that_are_over_a_quota() {
+    const PERCENT: u8 = 50;
+    Setup::new(1, 1, 3).run(async |world| {
+        let quota = Conduct {
+            during: 0..Ms::MAX,
+            refuses_devices: Some((PERCENT, Refusal::Connack(0x97))),
+            ..Conduct::default()
+        };
+        for broker in 0..3 {
+            let limit = (broker == 0).then_some((0, Refusal::Connack(0x89)));
+            world.brokers.lock().desks.entry(broker).or_default().conduct =
+                Conduct { limit, ..quota.clone() };
+        }
+        let mut late = Vec::new();
+        for id in 0..240 {
+            let away = world.away.load(Relaxed);
+            world.arrive(Device::plain(id), None);
+            sleep_ms(300).await;
+            if !is_over_quota(id as usize, PERCENT) && world.away.load(Relaxed) > away {
+                late.push(id);
+            }
+        }
+        let logins = world.brokers.lock().logins.read;
+        assert!(logins < world.attempts.load(Relaxed) * 5 / 4, "the budget is used up");
+        assert_eq!(late, [] as [u32; 0]);
+    });
+}
+
+/// Five clients in a row then fail at one broker and get in at another, which is all that an ejection asks for. This is worse than behind
+/// plain proxies in balance, and no exception covers it.
+#[test]
+fn brokers_that_all_refuse_most_logins_by_chance_are_less_level_by_the_clients_of_an_ejection() {
+    let refuses_by_chance = Some((60, Refusal::Connack(0x89)));
+    let conduct = Conduct { refuses_by_chance, ..Conduct::default() };
+    let Comparison { tier, plain_waited_s, .. } =
+        Scenario::example(3, conduct, Fleet::Steady(5)).compare();
+    assert!(tier.spread <= 5.0 * 6.0, "{tier:?}");
+    assert!(tier.waited_s < plain_waited_s * 0.6, "{tier:?} {plain_waited_s}");
 }

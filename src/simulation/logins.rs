@@ -55,6 +55,11 @@ impl Conduct {
     }
 }
 
+/// Whether a quota of so many percent hits this device.
+pub(super) fn is_over_quota(device: usize, percent: u8) -> bool {
+    is_among(device, percent, 0)
+}
+
 /// Whether a device is among so many percent. Each `purpose` has other ones.
 fn is_among(device: usize, percent: u8, purpose: u64) -> bool {
     xxh3_64_with_seed(&device.to_le_bytes(), purpose) % 100 < percent.into()
@@ -172,7 +177,7 @@ async fn check(
         (!is_passed).then_some(Refusal::Connack(NOT_AUTHORIZED)),
         conduct
             .refuses_devices
-            .filter(|(percent, _)| is_among(link.device, *percent, 0))
+            .filter(|(percent, _)| is_over_quota(link.device, *percent))
             .map(|one| one.1),
         conduct
             .refuses_by_chance
@@ -195,6 +200,8 @@ async fn check(
     if side.is_open() || end.is_some() {
         Answer::Accepted(side)
     } else {
+        // An older login of the device has taken the session over.
+        brokers.lock().logins.refused += 1;
         Answer::Refused(Refusal::Close)
     }
 }

@@ -119,8 +119,9 @@ async fn give_up(client: &mut TcpStream) {
 
 #[tokio::test]
 async fn the_end_of_a_client_that_gives_up_is_passed_on_and_a_connack_still_reaches_it() {
-    let Waiting { rig: _rig, slow: _slow, quick: _quick, mut client, mut socket } =
-        Waiting::start("", "").await;
+    let Waiting { rig, slow, quick: _quick, mut client, mut socket } = Waiting::start("", "").await;
+    // The time for the CONNACK counts from the client's end, however long it has waited before.
+    wait_state(&rig, slow.addr(), "half_open").await;
     give_up(&mut client).await;
     assert_eq!(within("the end", socket.read(&mut [0])).await.unwrap(), 0);
     socket.write_all(CONNACK).await.unwrap();
@@ -288,6 +289,19 @@ async fn a_client_leaves_a_broker_that_does_not_answer_the_request_for_a_websock
     let _client = send_connect(&rig, "moved").await;
     let _requests = tokio::join!(hung.accept(), other.accept());
     assert!(rig.metric(RETRIES).await > 0.5);
+}
+
+#[tokio::test]
+async fn a_late_answer_to_the_request_for_a_websocket_ends_the_silence() {
+    let hung = ManualBroker::start().await;
+    let rig = Rig::start(&[hung.addr()], "", "transport = \"ws\"");
+    rig.wait_eligible(1).await;
+    let client = send_connect(&rig, "impatient").await;
+    let mut socket = hung.accept().await;
+    crate::manual_broker::reset(client);
+    wait_state(&rig, hung.addr(), "half_open").await;
+    socket.write_all(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").await.unwrap();
+    wait_state(&rig, hung.addr(), "up").await;
 }
 
 /// Connections that have sent something, which probes do not.

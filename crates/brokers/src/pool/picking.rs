@@ -166,10 +166,13 @@ impl Pool {
     /// client a second later. That is better than a broker that is down, or that is not in its cluster.
     pub fn unfit_for_retry(&self, excluded: &[EndpointId]) -> Vec<EndpointId> {
         let snapshot = Arc::clone(&self.snapshot().borrow());
+        let is_routed = snapshot.routing.heard().next().is_some();
         let unfit =
             snapshot.endpoints.iter().filter(|view| match snapshot.routing.standing(view.id()) {
                 RoutingStanding::CutOff => true,
-                RoutingStanding::Awaited if view.state == EndpointState::Unproven => true,
+                RoutingStanding::Awaited if is_routed && view.state == EndpointState::Unproven => {
+                    true
+                }
                 _ => view.state == EndpointState::Down,
             });
         let mut unfit = excluded.iter().copied().chain(unfit.map(EndpointSnapshot::id)).collect();

@@ -179,13 +179,15 @@ impl Slot {
         // One failure on trial ejects for twice as long. An attempt from before the ejection, which a hung broker has delayed until now,
         // says nothing about the trial.
         let outdated = picker.is_on_trial(self.key) && self.why != PickReason::HalfOpen;
-        let emptied = picker.suspected(self.key, failure, now());
+        let failed_at = now();
+        let emptied = picker.suspected(self.key, failure, failed_at);
         drop(picker);
         self.pool.freed(emptied);
         Some(Suspicion {
             pool: Arc::clone(&self.pool),
             endpoint,
             failure,
+            failed_at,
             client: None,
             outdated,
             confirmed: false,
@@ -200,6 +202,7 @@ pub struct Suspicion {
     pool: Arc<Pool>,
     endpoint: EndpointId,
     failure: ConnectFailure,
+    failed_at: Instant,
     client: Option<ClientKey>,
     outdated: bool,
     confirmed: bool,
@@ -226,18 +229,11 @@ impl Suspicion {
         }
     }
 
-    /// The cause was not the endpoint's own, and is over.
-    pub fn dismiss(mut self) {
-        self.is_reported = false;
-    }
-
     /// The endpoint caused the failure.
     pub fn confirm(mut self) {
         self.report();
-        self.confirmed = true;
-        if self.failure != ConnectFailure::Local {
-            self.pool.picker.lock().blame(self.endpoint);
-        }
+        self.confirmed = self.failure != ConnectFailure::Local
+            && self.pool.picker.lock().blame(self.endpoint, self.failed_at);
         // Other refusals are no measure of a broker: those that get the retries of clients over a quota would look busy.
         if matches!(self.failure, ConnectFailure::ConnackUnavailable(code) if !is_evacuation(code))
         {

@@ -230,6 +230,25 @@ fn retries_go_round_the_endpoints_that_refuse_and_pass_over_a_silent_one() {
     }
 }
 
+/// Otherwise a full broker, which is the emptiest, would keep all clients from a healthy one that is taken for silent.
+#[test]
+fn a_silent_endpoint_gets_its_part_of_the_retries() {
+    let mut storm = Storm::new(&[None, None], settings());
+    let second = PickRequest { excluded: &[endpoint(0)], ..from(1) };
+    let ignored = storm.picker.pick(storm.now, &second).unwrap();
+    storm.track(ignored);
+    storm.pass(SILENT_AFTER);
+    let Storm { mut picker, now, .. } = storm;
+    let is_retried = [0; 4].map(|_| {
+        let refused = picker.pick(now, &from(1)).unwrap();
+        picker.suspected(refused.key, ConnectFailure::ConnackUnavailable(0x97), now);
+        let mut excluded = vec![refused.endpoint];
+        picker.aim_retry(&mut excluded);
+        !excluded.contains(&endpoint(1))
+    });
+    assert_eq!(is_retried, [false, false, false, true]);
+}
+
 #[test]
 fn clients_that_queue_for_a_silent_endpoint_choose_again() {
     let settings = PickerSettings { pending_max: Some(4), ..settings() };

@@ -53,7 +53,7 @@ pub(super) fn logins_time_out(
     let limit = limit.map_or_else(String::new, |max| format!(" or `pending_max = {max}`"));
     let advice = format!(
         "look at what checks the logins; set `admission`{limit} in the pool, which helps only if logins wait in a queue, \
-         and works best when it is set before a storm"
+         and works best when it is set before a storm: the brokers first have to work off the logins that they have"
     );
     let problem = Problem::new(ProblemCause::LoginsTimeOut, Severity::Error, text, &advice);
     Some(problem.seen_by(failing.iter().map(|(member, _)| *member)).lasting(Some(busiest.for_s)))

@@ -1,6 +1,7 @@
 //! The effect of a failing endpoint on clients.
 
 use super::*;
+use tidegate_tier::health::routing::{ProbeRound, RoutedBroker, RoutingJudge};
 
 /// 500 clients per second for 30 s on three endpoints. Those that are sent to the first one go through `at_first`.
 async fn run<F>(fixture: &Fixture, at_first: fn(Slot) -> F)
@@ -52,4 +53,57 @@ async fn an_endpoint_that_accepts_and_closes_costs_few_attempts() {
     assert!(traffic.ejections_total >= 2, "tried again, ejected again");
     let failures: u64 = traffic.failures_total.iter().sum();
     assert!(failures <= 20, "{failures}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusals_from_the_last_moment_of_an_outage_eject_no_endpoint_that_has_accepted_since() {
+    let fixture = Fixture::up(2, settings()).await;
+    let excluded = [id(2)];
+    let request = PickRequest { excluded: &excluded, ..request() };
+    let first = || fixture.pool.pick(Instant::now().into_std(), &request).unwrap().0;
+    let refused = [0; 20].map(|_| first().suspected(ConnectFailure::ConnackUnavailable(0x88)));
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    first().established();
+    refused.into_iter().flatten().for_each(Suspicion::confirm);
+    settle().await;
+    assert_eq!(fixture.states(), ["up", "up"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_goes_to_no_endpoint_that_is_down_cut_off_or_not_yet_in_its_cluster() {
+    let fixture = Fixture::up(5, settings()).await;
+    assert_eq!(fixture.pool.unfit_for_retry(&[id(1)]), [id(1)]);
+    let mut judge = RoutingJudge::default();
+    judge.set_brokers(&[1, 2, 3, 4].map(|index| RoutedBroker { id: id(index), is_backup: false }));
+    for _ in 0..3 {
+        let mut round = ProbeRound::new((1..=4).map(id), Instant::now().into_std());
+        for route in round.missing().collect::<Vec<_>>() {
+            if route.from == route.to || route.from.max(route.to) < id(4) {
+                judge.record_arrival(&mut round, route);
+            }
+        }
+        judge.end_round(&round, |_| 1);
+    }
+    fixture.send(PoolEvent::Routed(judge.verdict().into())).await;
+    for _ in 0..3 {
+        fixture.probe(3, ProbeResult::Silent("no CONNACK".into())).await;
+    }
+    assert_eq!(fixture.pool.unfit_for_retry(&[id(1)]), [1, 3, 4, 5].map(id));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_late_answer_ends_a_silence_and_a_close_frees_the_watch() {
+    let fixture = Fixture::up(1, settings()).await;
+    for (is_answered, expected) in [(false, "half_open"), (true, "up")] {
+        let (slot, sent_at) = (fixture.pick().unwrap(), Instant::now());
+        let answer = async move {
+            tokio::time::sleep(Duration::from_secs(6)).await;
+            is_answered
+        };
+        slot.record_unanswered(sent_at);
+        slot.watch_for_late_answer(sent_at, || Box::pin(answer));
+        drop(slot);
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        assert_eq!(fixture.states(), [expected]);
+    }
 }

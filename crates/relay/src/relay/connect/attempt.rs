@@ -52,6 +52,8 @@ pub(super) enum Outcome<L> {
         answer: BrokerAnswer,
         latency: Duration,
     },
+    /// No CONNECT was sent.
+    Unreached(ConnectFailure),
     Failed(AttemptFailure),
     /// The client has stopped waiting for a broker that has its CONNECT.
     Unanswered(ConnectFailure),
@@ -73,6 +75,8 @@ pub(super) struct Attempt<'a, D> {
     pub(super) slot: &'a Slot,
     pub(super) endpoint: EndpointId,
     pub(super) started: Instant,
+    /// It is the client's first attempt, and not at a fallback pool.
+    pub(super) is_first: bool,
 }
 
 impl<D: Dialer> Attempt<'_, D> {
@@ -81,12 +85,7 @@ impl<D: Dialer> Attempt<'_, D> {
         joining.progress.is_shown_unanswered.store(false, Relaxed);
         let mut link = match self.open(allowance).await {
             Ok(link) => link,
-            Err(kind) => {
-                if kind.is_slowness() {
-                    joining.show_unanswered(self.slot, self.started);
-                }
-                return Outcome::Failed(kind.into());
-            }
+            Err(kind) => return Outcome::Unreached(kind),
         };
         let waited = joining.release_will().await;
         let sent_at = Instant::now();
@@ -106,8 +105,7 @@ impl<D: Dialer> Attempt<'_, D> {
                 joining.show_unanswered(self.slot, sent_at);
                 return Outcome::Dropped;
             }
-            // That was counted as a failed login.
-            _ if has_given_up => {}
+            _ if joining.progress.is_login_failed.load(Relaxed) => {}
             Ok(BrokerAnswer { verdict: BrokerVerdict::Accepted, .. }) => {
                 joining.pool.record_login(answered_at.into_std());
             }
@@ -128,11 +126,14 @@ impl<D: Dialer> Attempt<'_, D> {
         if matches!(self.joining.settings.transport, Transport::Ws(_)) {
             // Boxed because connections to brokers without WebSocket would be as large.
             Box::pin(async {
-                tokio::select! {
+                let mut open = OpenRequest::new(self, &mut link, Request::Upgrade, Instant::now());
+                let upgraded = tokio::select! {
                     biased;
-                    upgraded = dialer.upgrade(&mut link, self.endpoint) => upgraded,
-                    () = self.wait(Request::Upgrade, Instant::now(), allowance) => Err(ConnectFailure::ConnackTimeout),
-                }
+                    upgraded = dialer.upgrade(open.link, self.endpoint) => upgraded,
+                    () = self.wait(Request::Upgrade, open.sent_at, allowance) => return Err(ConnectFailure::ConnackTimeout),
+                };
+                open.state = RequestState::Answered;
+                upgraded
             })
             .await?;
         }
@@ -147,19 +148,18 @@ impl<D: Dialer> Attempt<'_, D> {
         allowance: &mut SearchAllowance<D::Link>,
     ) -> Option<Result<BrokerAnswer, AttemptFailure>> {
         let Joining { dialer, progress, .. } = self.joining;
-        let is_retry = allowance.attempts.is_retry();
-        let mut open = OpenConnect::new(self, link, sent_at);
+        let mut open = OpenRequest::new(self, link, Request::Connect, sent_at);
         let mut over = pin!(self.wait(Request::Connect, sent_at, allowance));
         loop {
             tokio::select! {
                 biased;
                 answer = dialer.exchange(open.link) => {
-                    open.state = ConnectState::Answered;
+                    open.state = RequestState::Answered;
                     return Some(answer);
                 }
-                () = progress.given_up(), if open.state == ConnectState::Sent => {
+                () = progress.given_up(), if open.state == RequestState::Sent => {
                     // Behind a plain proxy, no second broker would know the will.
-                    open.close_sending(is_retry);
+                    open.close_sending(!self.is_first);
                 }
                 () = &mut over => return None,
             }
@@ -185,7 +185,9 @@ impl<D: Dialer> Attempt<'_, D> {
         let Some(timeout) = retry_after else {
             dialer.sleep_until(sent_at + SILENT_AFTER).await;
             if !pool.has_answered_since(self.endpoint, sent_at) {
-                if request == Request::Upgrade && self.has_alternative(allowance) {
+                // A retry also has the first broker's answer to fall back on.
+                let has_other = allowance.attempts.is_retry() || self.has_alternative(allowance);
+                if request == Request::Upgrade && has_other {
                     return;
                 }
                 self.slot.count_overdue();
@@ -204,10 +206,9 @@ impl<D: Dialer> Attempt<'_, D> {
 
     /// With no other endpoint to try, the client spends its further attempts on waiting here. Returns the pause before the next one.
     fn wait_again(&self, allowance: &mut SearchAllowance<D::Link>) -> Option<Duration> {
-        if self.has_alternative(allowance)
-            || !allowance.has_time()
-            || self.joining.has_client_ended()
-        {
+        // A retry is the last CONNECT, so there is no other endpoint for it.
+        let has_other = !allowance.attempts.is_retry() && self.has_alternative(allowance);
+        if has_other || !allowance.has_time() || self.joining.has_client_ended() {
             return None;
         }
         let pause = allowance.attempts.wait_again()?;
@@ -218,8 +219,7 @@ impl<D: Dialer> Attempt<'_, D> {
 
     fn has_alternative(&self, allowance: &SearchAllowance<D::Link>) -> bool {
         let stalled_after = self.joining.settings.connack_timeout / 2;
-        !allowance.attempts.is_retry()
-            && self.slot.has_alternative(allowance.attempts.excluded(), stalled_after)
+        self.slot.has_alternative(allowance.attempts.excluded(), stalled_after)
     }
 
     fn show_waiting(&self) -> Shown<'_> {
@@ -249,7 +249,7 @@ impl Drop for Shown<'_> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ConnectState {
+enum RequestState {
     Sent,
     /// The client's end has been sent after it.
     Ended,
@@ -257,18 +257,26 @@ enum ConnectState {
     Answered,
 }
 
-/// A CONNECT at a broker. If it is dropped without an answer, its will is cancelled, and the pool watches for the answer.
-struct OpenConnect<'a, D: Dialer> {
+/// A request at a broker. If it is dropped without an answer, the will of a CONNECT is cancelled, and the pool watches for the answer.
+struct OpenRequest<'a, D: Dialer> {
     attempt: &'a Attempt<'a, D>,
     link: &'a mut D::Link,
+    request: Request,
     sent_at: Instant,
-    state: ConnectState,
+    state: RequestState,
 }
 
-impl<'a, D: Dialer> OpenConnect<'a, D> {
-    fn new(attempt: &'a Attempt<'a, D>, link: &'a mut D::Link, sent_at: Instant) -> Self {
-        *attempt.joining.progress.sent_at.lock() = Some(sent_at);
-        Self { attempt, link, sent_at, state: ConnectState::Sent }
+impl<'a, D: Dialer> OpenRequest<'a, D> {
+    fn new(
+        attempt: &'a Attempt<'a, D>,
+        link: &'a mut D::Link,
+        request: Request,
+        sent_at: Instant,
+    ) -> Self {
+        let progress = &attempt.joining.progress;
+        progress.is_shown_unanswered.store(false, Relaxed);
+        *progress.sent_at.lock() = (request == Request::Connect).then_some(sent_at);
+        Self { attempt, link, request, sent_at, state: RequestState::Sent }
     }
 
     fn close_sending(&mut self, cancels_will: bool) {
@@ -276,19 +284,19 @@ impl<'a, D: Dialer> OpenConnect<'a, D> {
             self.link.cancel_will();
         }
         self.link.close_sending();
-        self.state = ConnectState::Ended;
+        self.state = RequestState::Ended;
     }
 }
 
-impl<D: Dialer> Drop for OpenConnect<'_, D> {
+impl<D: Dialer> Drop for OpenRequest<'_, D> {
     fn drop(&mut self) {
         let Attempt { joining, slot, .. } = *self.attempt;
         *joining.progress.sent_at.lock() = None;
-        if self.state == ConnectState::Answered || !joining.is_mqtt {
+        if self.state == RequestState::Answered || !joining.is_mqtt {
             return;
         }
-        if self.state == ConnectState::Sent {
-            self.close_sending(true);
+        if self.state == RequestState::Sent {
+            self.close_sending(self.request == Request::Connect);
         }
         self.link.leave();
         joining.show_unanswered(slot, self.sent_at);

@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use tidegate_tier::joining::departure::Departure;
+use tidegate_tier::joining::logins::FAILED_AFTER;
 use tokio::time::Instant;
 
 /// Returns when the client counts as gone.
@@ -18,13 +19,13 @@ pub(super) async fn client_gone<D: Dialer>(
     let sent_at = || *progress.sent_at.lock();
     let ended_at = Instant::now();
     progress.has_ended.store(true, Relaxed);
-    let record_failed_login = || {
-        if let Some(sent_at) = sent_at() {
-            joining.pool.record_failed_login(ended_at - sent_at);
-        }
-    };
+    if let Some(waited) = sent_at().map(|at| ended_at - at).filter(|waited| *waited > FAILED_AFTER)
+    {
+        joining.pool.record_failed_login(waited);
+        progress.is_login_failed.store(true, Relaxed);
+    }
     let ClientEnd::Closed { has_sent_more } = end else {
-        return record_failed_login();
+        return;
     };
     let departure = Departure::of(ended_at - joining.started, has_sent_more);
     match departure {
@@ -32,7 +33,6 @@ pub(super) async fn client_gone<D: Dialer>(
         Departure::GivenUp if sent_at().is_none() => return,
         Departure::HalfClosed if !progress.is_admitted.load(Relaxed) => return,
         Departure::GivenUp => {
-            record_failed_login();
             progress.has_given_up.store(true, Relaxed);
             let wake = poll_fn(|task| {
                 task.waker().wake_by_ref();

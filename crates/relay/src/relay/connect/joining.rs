@@ -45,7 +45,7 @@ impl<D: Dialer> Joining<'_, D> {
         self.comeback.release(self.wills, self.origin, self.connection, sleep_until)
     }
 
-    /// Tells the pool, once for each attempt, that the endpoint has not answered.
+    /// Tells the pool, once for each request, that the endpoint has not answered.
     pub(super) fn show_unanswered(&self, slot: &Slot, since: Instant) {
         if !self.progress.is_shown_unanswered.swap(true, Relaxed) {
             slot.record_unanswered(since);
@@ -68,12 +68,14 @@ pub(crate) struct Progress {
     pub(super) is_admitted: AtomicBool,
     /// When the CONNECT of the current attempt was sent. `None` before that, and after the broker's answer.
     pub(super) sent_at: Mutex<Option<Instant>>,
-    /// The pool knows that the current attempt has no answer.
+    /// The pool knows that the current request has no answer.
     pub(super) is_shown_unanswered: AtomicBool,
     /// The client has closed its sending side.
     pub(super) has_ended: AtomicBool,
     /// It has given up, and a broker has its CONNECT.
     pub(super) has_given_up: AtomicBool,
+    /// Its end has counted as a failed login, so the broker's answer does not count.
+    pub(super) is_login_failed: AtomicBool,
 }
 
 impl Progress {

@@ -21,16 +21,9 @@ use tidegate_tier::joining::attempts::WithoutEndpoint;
 use tidegate_tier::joining::logins::FAILED_AFTER;
 use tokio::time::Instant;
 
-/// An endpoint that was busy or slow for a client is only to blame if the next one accepts the client within this time. After a longer wait,
-/// the cause may have been common to both, such as a hung node that holds the locks of their cluster.
+/// An endpoint that has failed a client is only to blame if the next one accepts the client within this time. After a longer wait, the cause
+/// may have been common to both, such as a login service that was down, or a hung node that held the locks of their cluster.
 const PROMPT: Duration = Duration::from_secs(1);
-
-/// A failure that counts against its endpoint only if another one accepts the client.
-struct Suspect {
-    suspicion: Suspicion,
-    /// The endpoint was busy or slow with the CONNECT, which another node of its cluster may have caused.
-    may_be_shared: bool,
-}
 
 /// What brokers have answered that turned the client away.
 #[derive(Default)]
@@ -50,10 +43,13 @@ pub(crate) struct BrokerSearch<'a, D: Dialer> {
     joining: &'a Joining<'a, D>,
     allowance: SearchAllowance<D::Link>,
     begun: u16,
+    /// A wait for a broker has moved the deadline.
+    has_waited: bool,
     /// Failures, oldest first.
     tried: Vec<FailedAttempt>,
     refusals: Refusals,
-    suspects: Vec<Suspect>,
+    /// Failures that count against their endpoint only if another one accepts the client.
+    suspects: Vec<Suspicion>,
     /// The open attempt, and its start.
     current: Option<(Slot, Instant)>,
     /// Why the pool had no endpoint.
@@ -67,6 +63,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             joining,
             allowance: SearchAllowance::new(joining.settings.attempts_max, deadline),
             begun: 0,
+            has_waited: false,
             tried: Vec::new(),
             refusals: Refusals::default(),
             suspects: Vec::new(),
@@ -235,29 +232,34 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         if self.begun > 1 {
             self.joining.dialer.count_retry();
         }
+        let is_first = self.begun == 1 && self.joining.origin.instead_of.is_none();
         let (slot, _) = self.current.insert((slot, started));
-        let attempt = Attempt { joining: self.joining, slot, endpoint, started };
+        let attempt = Attempt { joining: self.joining, slot, endpoint, started, is_first };
         let outcome = attempt.run(&mut self.allowance).await;
         let (mut slot, _) = self.current.take().expect("no other function takes it meanwhile");
         let attempts = &mut self.allowance.attempts;
         match outcome {
             Outcome::Answered { link, answer, latency } => {
                 slot.answered(latency);
-                if answer.verdict == BrokerVerdict::Accepted {
-                    self.blame_suspects(latency);
+                if answer.verdict == BrokerVerdict::Accepted && latency <= PROMPT {
+                    self.suspects.drain(..).for_each(Suspicion::confirm);
                 }
                 return Some(FoundBroker { slot, endpoint, link, answer });
             }
             Outcome::Failed(failure) if failure.kind.is_refusal() => {
-                self.record_refusal(failure, slot, endpoint, started);
+                self.record_refusal(failure, slot, endpoint);
+                self.record_wait(started);
             }
-            Outcome::Failed(AttemptFailure { kind, .. }) => {
+            Outcome::Unreached(kind) | Outcome::Failed(AttemptFailure { kind, .. }) => {
                 attempts.record_unreached(endpoint, kind);
-                self.record_failure(endpoint, kind, slot.suspected(kind), false);
+                self.record_failure(endpoint, kind, slot.suspected(kind));
+                if !kind.is_slowness() {
+                    self.record_wait(started);
+                }
             }
             Outcome::Unanswered(kind) => {
                 attempts.record_unanswered(endpoint);
-                self.record_failure(endpoint, kind, slot.suspected(kind), true);
+                self.record_failure(endpoint, kind, slot.suspected(kind));
             }
             Outcome::Dropped => {
                 attempts.end();
@@ -268,33 +270,23 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         None
     }
 
-    /// Another endpoint has accepted the client after `latency`.
-    fn blame_suspects(&mut self, latency: Duration) {
-        for Suspect { suspicion, may_be_shared } in self.suspects.drain(..) {
-            if may_be_shared && latency > PROMPT {
-                suspicion.dismiss();
-            } else {
-                suspicion.confirm();
-            }
+    /// `join_timeout` does not limit the wait for a broker's answer, so one long wait does not use it up.
+    fn record_wait(&mut self, since: Instant) {
+        let waited = since.elapsed();
+        if waited > PROMPT
+            && self.joining.settings.retry_after().is_none()
+            && !std::mem::replace(&mut self.has_waited, true)
+        {
+            self.allowance.deadline += waited;
         }
     }
 
-    fn record_refusal(
-        &mut self,
-        failure: AttemptFailure,
-        slot: Slot,
-        endpoint: EndpointId,
-        started: Instant,
-    ) {
+    fn record_refusal(&mut self, failure: AttemptFailure, slot: Slot, endpoint: EndpointId) {
         let AttemptFailure { kind, reply, is_orderly_close } = failure;
-        let Joining { pool, settings, connection, peer, .. } = *self.joining;
+        let Joining { pool, connection, peer, .. } = *self.joining;
         let refusals = &mut self.refusals;
         if !self.allowance.attempts.is_retry() {
             refusals.is_of_trial = slot.why() == PickReason::HalfOpen;
-            if settings.retry_after().is_none() {
-                // The wait for a broker's answer is not limited by `join_timeout`, so it does not use that up.
-                self.allowance.deadline += started.elapsed();
-            }
         } else if !refusals.is_of_trial {
             pool.record_refused_retry();
         }
@@ -315,7 +307,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         }
         let is_of_client = is_orderly_close && refusals.is_of_client;
         let suspicion = if is_of_client { slot.refused(kind) } else { slot.suspected(kind) };
-        self.record_failure(endpoint, kind, suspicion, kind.is_busy());
+        self.record_failure(endpoint, kind, suspicion);
     }
 
     fn record_failure(
@@ -323,14 +315,13 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         endpoint: EndpointId,
         kind: ConnectFailure,
         suspicion: Option<Suspicion>,
-        may_be_shared: bool,
     ) {
         let pool = self.joining.pool;
         pool.record_overload(kind);
         self.tried.push(FailedAttempt { endpoint, failure: kind });
         match suspicion.map(|suspicion| suspicion.of(self.joining.client_key())) {
             Some(suspicion) if kind.blames_at_once() => suspicion.confirm(),
-            Some(suspicion) => self.suspects.push(Suspect { suspicion, may_be_shared }),
+            Some(suspicion) => self.suspects.push(suspicion),
             None => {}
         }
         let attempt = self.begun;
@@ -358,12 +349,15 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         JoinRefusal { end, reply }
     }
 
-    /// The client leaves during an attempt. That is no failure of the endpoint, but impatient clients must not hide that it hangs.
+    /// The client leaves during an attempt. That is not held against the endpoint, but operators see it.
     fn abandon_open_attempt(&mut self) {
         if let Some((slot, since)) = self.current.take()
             && since.elapsed() >= FAILED_AFTER
         {
-            self.joining.show_unanswered(&slot, since);
+            if !self.joining.progress.is_shown_unanswered.load(Relaxed) {
+                // It has waited for TCP or TLS, which no other code counts. That is no silence, because the probes see it, and see it end.
+                slot.count_overdue();
+            }
             let failure = ConnectFailure::ConnackTimeout;
             self.tried.push(FailedAttempt { endpoint: slot.endpoint(), failure });
         }

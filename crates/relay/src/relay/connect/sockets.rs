@@ -269,8 +269,8 @@ impl SocketDialer<'_> {
     async fn judge_close(&self, link: &mut SocketLink, is_orderly: bool) -> AttemptFailure {
         let sent_at = link.sent_at.unwrap_or_else(Instant::now);
         // A broker that closes later may have read the CONNECT, even if it resets. A full one closes before TLS or the WebSocket upgrade.
-        let mut was_read =
-            sent_at.elapsed() >= REJECTION_TIME_MAX || link.stream.plain_socket().is_none();
+        let mut was_read = sent_at.elapsed() >= REJECTION_TIME_MAX
+            || is_orderly && link.stream.plain_socket().is_none();
         if !was_read && is_orderly {
             self.sleep_until(sent_at + (link.round_trip * 2).min(REJECTION_TIME_MAX)).await;
             was_read = link.stream.failure().is_none();
@@ -375,7 +375,7 @@ impl SocketDialer<'_> {
             None => self.proxy_header(),
             Some(_) => Vec::new(),
         };
-        let closed = |_error| ConnectFailure::ClosedUnread;
+        let closed = |_error| ConnectFailure::ClosedBeforeConnack;
         send(stream, &header, &request).await.map_err(closed)?;
         let length = loop {
             match read_response(&received, key) {
@@ -390,7 +390,7 @@ impl SocketDialer<'_> {
                 }
             }
             if stream.read_into(&mut received).await.map_err(closed)? == 0 {
-                return Err(ConnectFailure::ClosedUnread);
+                return Err(ConnectFailure::ClosedBeforeConnack);
             }
         };
         stream.set_framing(Framing::of_broker().map_err(|_error| ConnectFailure::Local)?);

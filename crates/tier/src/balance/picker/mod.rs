@@ -336,13 +336,14 @@ impl Picker {
         }
     }
 
-    /// Adds the endpoints that the one retry of a refused client passes over: silent ones, where it might wait for minutes, and those that
-    /// have refused their last client. Full brokers are the emptiest, and two of them would get both attempts of every client.
+    /// Adds the endpoints that the one retry of a refused client passes over: silent ones that have had their part, and those that have
+    /// refused their last client. Full brokers are the emptiest, and two of them would get both attempts of every client.
     ///
     /// When all have refused, that is forgotten. The retries then go round, and find the one broker that has only refused a bad client.
     pub fn aim_retry(&mut self, excluded: &mut Vec<EndpointId>) {
         let rows = self.table.listed();
-        excluded.extend(rows.iter().filter(|row| row.is_silent()).map(|row| row.id));
+        let spent = rows.iter().filter(|row| row.is_silent() && row.precedence >= SILENT);
+        excluded.extend(spent.map(|row| row.id));
         let is_good =
             |row: &&Row| row.evaluate(excluded).is_ok_and(|precedence| precedence < SILENT);
         let good: Vec<_> = rows.iter().filter(is_good).map(|row| row.key).collect();
@@ -442,11 +443,12 @@ impl Picker {
         self.table.release(key, true)
     }
 
-    /// Another endpoint accepted the same client, so the suspected one was at fault.
-    pub fn blame(&mut self, id: EndpointId) {
-        if let Some(key) = self.table.key_of(id) {
-            self.table.record_failure(key);
-        }
+    /// Another endpoint accepted the same client, so the suspected one was at fault. `false`: it has answered a client since `failed_at`, so
+    /// the failure is in no row. When a common outage ends, all refusals of its last moment would otherwise eject their brokers.
+    pub fn blame(&mut self, id: EndpointId, failed_at: Instant) -> bool {
+        let is_current = |key: &SlotKey| self.table.ledger(*key).last_success <= Some(failed_at);
+        let key = self.table.key_of(id).filter(is_current);
+        key.inspect(|key| self.table.record_failure(*key)).is_some()
     }
 
     /// A connection ended, or was given up while `pending`. True if it was the last one of a vanished endpoint.
