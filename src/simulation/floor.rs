@@ -102,6 +102,8 @@ struct Outcome {
     out: f64,
     /// The greatest difference between the connections of brokers that should be level.
     spread: f64,
+    /// The same at the end of the play.
+    last_spread: f64,
     /// Devices that got in while a broker was spared that hung or was slow.
     diverted: f64,
     connected: usize,
@@ -248,11 +250,13 @@ impl Scenario {
         // Plain proxies keep brokers that refuse level with the others only by keeping their clients out.
         let from_first = [&counts[first..], &counts[..first]].concat();
         let (faulty, healthy) = from_first.split_at(if self.refuses() { self.faulty } else { 0 });
+        outcome.last_spread = 0.0;
         for group in [faulty, healthy] {
             let spread =
                 group.iter().max().zip(group.iter().min()).map_or(0, |(max, min)| max - min);
-            outcome.spread = outcome.spread.max(spread as f64);
+            outcome.last_spread = outcome.last_spread.max(spread as f64);
         }
+        outcome.spread = outcome.spread.max(outcome.last_spread);
         let is_healthy = |broker: usize| {
             brokers.desks.entry(broker).or_default().conduct.is_healthy(counts[broker])
         };
@@ -457,4 +461,14 @@ fn brokers_that_all_refuse_most_logins_by_chance_are_less_level_by_the_clients_o
         Scenario::example(3, conduct, Fleet::Steady(5)).compare();
     assert!(tier.spread <= 5.0 * 6.0, "{tier:?}");
     assert!(tier.waited_s < plain_waited_s * 0.6, "{tier:?} {plain_waited_s}");
+}
+
+/// As EMQX does when its authenticator times out. The clients are patient, so none gives up.
+#[test]
+fn logins_that_are_refused_after_a_wait_are_a_problem() {
+    let conduct =
+        Conduct { queue: Some((600, 0)), refuses_after: Some(5000), ..Conduct::default() };
+    let scenario =
+        Scenario { patience: None, ..Scenario::example(3, conduct, Fleet::Burst(80, 0)) };
+    assert!(scenario.play(false, 0).guesses.contains(&Guess::Right(Rule::LoginProblem)));
 }

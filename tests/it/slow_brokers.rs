@@ -383,3 +383,29 @@ async fn a_broker_that_was_busy_while_another_one_stalled_is_not_blamed() {
     let _later = connect_each(&rig, "later", 4).await;
     assert_eq!(endpoint(&rig, healthy.addr()).await["ejections_total"], 0);
 }
+
+#[tokio::test]
+async fn a_refused_client_gets_the_first_answer_if_no_other_broker_is_reached() {
+    let (_brokers, rig) = brokers(&[Script::Connack(0x97), Script::Close]).await;
+    for index in 0..4 {
+        let connect = Connect::new(Version::V5, &format!("c{index}"));
+        let refused = Client::connect(&rig.plain(), &connect).await;
+        assert!(matches!(refused, Err(ConnectError::Refused(0x97))), "{index}");
+    }
+}
+
+#[tokio::test]
+async fn an_accepted_probe_ends_the_problem_of_a_silent_broker_and_not_its_state() {
+    let play = async |probe: &str, expected: usize| {
+        let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
+        let health = format!("health = {{ probe = \"{probe}\", interval = \"1h\" }}");
+        let rig = Rig::start_bare(&[broker.addr()], &health);
+        wait_state(&rig, broker.addr(), "up").await;
+        broker.set(Script::Mute);
+        let _ignored = send_connect(&rig, "ignored").await;
+        wait_state(&rig, broker.addr(), "half_open").await;
+        let problems = json(&rig, "/api/v1/problems").await;
+        assert_eq!(problems["problems"].as_array().unwrap().len(), expected, "{problems}");
+    };
+    tokio::join!(play("tcp", 1), play("mqtt", 0));
+}

@@ -437,3 +437,33 @@ fn clients_do_not_go_to_a_backup_when_all_endpoints_are_briefly_slow() {
         assert_eq!(own(&storm.picker)[3], 0, "{eligibility:?}");
     }
 }
+
+#[test]
+fn an_endpoint_that_has_accepted_a_client_since_its_refusal_gets_retries_again() {
+    let now = Instant::now();
+    let mut picker = picker_of(3, settings(), now);
+    let only_second = PickRequest { excluded: &[endpoint(0), endpoint(2)], ..from(1) };
+    for (is_accepted, expected) in [(false, vec![endpoint(1)]), (true, vec![])] {
+        let key = picker.pick(now, &only_second).unwrap().key;
+        if is_accepted {
+            picker.established(key, now);
+        } else {
+            picker.suspected(key, ConnectFailure::ConnackUnavailable(0x89), now);
+        }
+        let mut excluded = Vec::new();
+        picker.aim_retry(&mut excluded);
+        assert_eq!(excluded, expected);
+    }
+}
+
+#[test]
+fn ten_new_clients_earn_a_retry_however_many_were_refused_at_once() {
+    let now = Instant::now();
+    let mut picker = picker_of(2, settings(), now);
+    (0..5000).for_each(|_| picker.retry_budget.record_refused_retry());
+    for _ in 0..10 {
+        assert!(!picker.retry_budget.allows_retry());
+        picker.pick(now, &from(1)).unwrap();
+    }
+    assert!(picker.retry_budget.allows_retry());
+}
