@@ -170,12 +170,13 @@ impl Scenario {
     }
 
     /// One instance, three brokers, and devices that give up after 3 s.
-    fn example(faulty: usize, conduct: Conduct, fleet: Fleet) -> Self {
+    fn example(faulty: usize, mut conduct: Conduct, fleet: Fleet) -> Self {
+        conduct.during = BEFORE..45_000;
         Self {
             setup: Setup { back_off: BACK_OFF, ..Setup::new(0, 1, 3) },
             old: 2,
             faulty,
-            conduct: Conduct { during: BEFORE..45_000, ..conduct },
+            conduct,
             fleet,
             patience: Some(3000),
         }
@@ -333,7 +334,7 @@ impl Scenario {
                 )),
             };
         let instances = self.setup.instances as f64;
-        let attempt_s =
+        let one_try_s =
             f64::from(self.patience.unwrap_or(self.conduct.during.end) + BACK_OFF.end) / 1000.0;
         let is_lone = matches!(self.fleet, Fleet::Quiet(..)) && tier.has_seen_silence;
         let lost =
@@ -344,7 +345,7 @@ impl Scenario {
             "seconds waited",
             tier.waited_s,
             bound(|one| one.waited_s) + sampled_s,
-            lost(attempt_s),
+            lost(one_try_s),
         );
         check("devices that are out", tier.out, bound(|one| one.out), lost(1.0));
         let less_level = if tier.has_seen_silence {
