@@ -495,20 +495,20 @@ fn the_join_rate_gives_way_before_a_client_waits_longer_than_a_second() {
 
 #[test]
 #[ignore = "long: the second gate runs it"]
-fn only_the_clients_of_five_seconds_wait_for_an_endpoint_that_hangs_and_none_is_moved() {
+fn an_endpoint_that_hangs_gets_an_eighth_of_its_share_after_five_seconds_and_none_is_moved() {
     let mut world = World::new(Setup::new(5, 10, 9));
     world.ramp(5000, Duration::from_secs(10));
     world.set_behaviour(3, Behaviour::Silent);
     world.ramp(500 * 30, Duration::from_secs(30));
-    // It gets 50 clients a second. Independent proxies would send it 1500.
+    // Its share is 50 clients a second: 250 in the first 5 s, and 156 in the other 25. Independent proxies would send it 1500.
     let overdue = world.clients.overdue;
     report(
         "8",
         "an endpoint hangs, 500/s for 30 s: clients that wait for it",
         overdue as f64,
-        300.0,
+        450.0,
     );
-    assert!((200..=300).contains(&overdue), "{overdue}");
+    assert!((350..=450).contains(&overdue), "{overdue}");
     world.set_behaviour(3, Behaviour::Healthy);
     world.ramp(3000, Duration::from_secs(6));
     assert_eq!(world.clients.failed, 0);
