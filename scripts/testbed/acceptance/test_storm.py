@@ -1,4 +1,4 @@
-"""More clients at once than a worker can sign for, or the brokers can log in, before they give up. All settings are the defaults."""
+"""More clients at once than a worker can sign for, or the brokers can log in, before they give up."""
 
 import asyncio
 import contextlib
@@ -24,11 +24,13 @@ tls = {{ cert = "costly.pem", key = "costly.key" }}
 [pools.brokers]
 endpoints = ["{D}:1883"]
 """
-PLAIN = f"""
+# Logins that wait in a queue need `pending_max`; see docs/storms-and-bans.md.
+LIMITED = f"""
 [[listeners]]
 bind = "$host:1883"
 [pools.brokers]
 endpoints = ["{A}:1883", "{B}:1883", "{C}:1883"]
+pending_max = 64
 """
 
 
@@ -96,10 +98,10 @@ async def test_the_oldest_hello_makes_room_in_a_full_instance(bed, load, workers
     assert await lb.metric("connections_closed_total", reason="connection_limit") > 0
 
 
-async def test_all_impatient_clients_get_their_login_and_the_brokers_end_level(bed, load, quick):
+async def test_with_pending_max_all_impatient_clients_get_their_login_and_the_brokers_end_level(bed, load, quick):
     clients, patience_s = (2400, 5) if quick else (6000, 10)
     brokers = [await bed.fake(FakeBroker(host, connects_per_second=50)) for host in (A, B, C)]
-    lb = await bed.tidegate(PLAIN)
+    lb = await bed.tidegate(LIMITED)
     await until_up(lb, 3)
 
     work_s = clients / 150
