@@ -374,6 +374,10 @@ mod tests {
             }
             self.event_loop.turn().unwrap();
             assert_eq!(self.event_loop.events.0.len(), EVENTS);
+            if self.event_loop.agenda.is_empty() {
+                // A poll in which the thread was preempted would delay the next one for as long, whatever its timer does.
+                self.event_loop.agenda = Agenda::default();
+            }
         }
 
         /// Starts a task that counts how often it is polled.
