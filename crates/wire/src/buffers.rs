@@ -33,7 +33,7 @@ impl ReadBuffers {
     /// Size of one read, and so the most that is buffered for a slow peer.
     pub const READ_BYTES: usize = 32 * 1024;
 
-    /// Size of one read for a peer that has kept up for long. A byte then costs a fifth less CPU time, mostly in the kernel.
+    /// Size of one read for a peer whose socket has room for it. A byte then costs a fifth less CPU time, mostly in the kernel.
     pub const LARGE_READ_BYTES: usize = 128 * 1024;
 
     /// Maximum size of an incomplete TLS record or handshake message in front of the next read. A handshake message of 64 KiB fits (RFC

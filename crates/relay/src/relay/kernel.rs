@@ -156,6 +156,20 @@ pub(super) fn bound_kernel_buffers(socket: impl AsFd, bytes: usize) -> io::Resul
     Ok(())
 }
 
+/// How many bytes a write could pass to the kernel now, at least. `unsent_max` is the socket's limit from [`bound_unsent`].
+pub(super) fn send_room(socket: impl AsFd, unsent_max: usize) -> io::Result<usize> {
+    let [_, _, _, buffer_size, _, queued] = getsockopt(&socket, options::MemoryInfo)?;
+    // The kernel counts its own bookkeeping against the buffer.
+    let in_buffer = buffer_size.saturating_sub(queued) as usize / 8 * 7;
+    let below_limit = unsent_max.saturating_sub(queued as usize);
+    if below_limit >= in_buffer.min(unsent_max / 4) {
+        return Ok(in_buffer.min(below_limit));
+    }
+    // The bytes that are under way are queued, too. On a long link they are most of the queue, and worth a second system call.
+    let [.., unsent, _] = getsockopt(&socket, options::TcpInfoToMinRtt)?;
+    Ok(in_buffer.min(unsent_max.saturating_sub(unsent as usize)))
+}
+
 mod options {
     use nix::sys::socket::sockopt::{GetStruct, SetUsize};
     use nix::{getsockopt_impl, libc, setsockopt_impl};
@@ -177,6 +191,12 @@ mod options {
         [u32; 38],
         GetStruct<[u32; 38]>
     );
+
+    /// The first numbers of `SO_MEMINFO`, up to `SK_MEMINFO_WMEM_QUEUED`. Linux has had it since 4.12.
+    #[derive(Clone, Copy)]
+    pub(super) struct MemoryInfo;
+
+    getsockopt_impl!(MemoryInfo, libc::SOL_SOCKET, libc::SO_MEMINFO, [u32; 6], GetStruct<[u32; 6]>);
 
     #[derive(Clone, Copy)]
     pub(super) struct WindowClamp;
@@ -282,6 +302,26 @@ mod tests {
         // A busy machine can stretch a single handshake.
         let connect = || std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         assert!((0..20).any(|_| is_bounded((&connect()).into())));
+    }
+
+    #[test]
+    fn the_kernel_takes_as_much_as_it_has_reported_room_for() {
+        for (buffer_size, unsent_max) in [(40_000, 1 << 20), (200_000, 65_536), (200_000, 262_144)]
+        {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            let socket = SockRef::from(&stream);
+            socket.set_nonblocking(true).unwrap();
+            socket.set_send_buffer_size(buffer_size).unwrap();
+            bound_unsent(&stream, unsent_max).unwrap();
+            let mut taken = 0;
+            // Nobody reads, so the room ends.
+            while let room @ 1.. = send_room(&stream, unsent_max).unwrap() {
+                assert_eq!(socket.send(&vec![0; room]).unwrap(), room);
+                taken += room;
+            }
+            assert!(taken >= buffer_size.min(unsent_max), "{taken}");
+        }
     }
 
     #[test]

@@ -49,6 +49,12 @@ impl BufferBudget {
         (pipe::PIPES_MAX / self.workers).clamp(1, pipe::WORKER_PIPES_MAX)
     }
 
+    /// Whether reads may be large. A kernel that is short of memory takes less than it has reported room for, and the rest is then up to four
+    /// times the usual one. Such rests must not fill much of the limit, or slow clients would be shed sooner.
+    pub(crate) fn allows_large_reads(&self) -> bool {
+        self.held() < self.max() / 16
+    }
+
     /// In one step, so that other threads never see the sum of both.
     fn change(&self, before: u32, after: u32) {
         let difference = (after as usize).wrapping_sub(before as usize);
@@ -233,6 +239,16 @@ mod tests {
         assert_eq!(other.pop_over_budget(), None);
         assert_eq!(one.pop_over_budget(), Some(1));
         assert_eq!(budget.held(), 20);
+    }
+
+    #[test]
+    fn the_rests_of_large_reads_take_a_sixteenth_of_the_limit_at_most() {
+        let (budget, mut slow) = fixture(256 << 20, 1);
+        for key in 0..128 {
+            assert!(budget.allows_large_reads());
+            slow.charge(key, &mut BufferCharge::default(), buffered(128 << 10, 1), 0);
+        }
+        assert!(!budget.allows_large_reads());
     }
 
     #[test]

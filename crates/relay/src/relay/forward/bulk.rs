@@ -1,68 +1,103 @@
-//! Recognises a bulk transfer by its reads. Larger steps cost less for each byte, but leave a larger rest to buffer if the sink is slow.
+//! Recognises a bulk transfer by its reads, and chooses their size.
+//!
+//! A large read costs less for each byte, mostly in the kernel, but what the sink does not take has to be buffered. So a read is larger than
+//! usual by no more than the room that the kernel reports for the sink, whether the receiver is quick or slow.
+
+use tidegate_wire::buffers::ReadBuffers;
 
 /// Full reads in a row after which the kernel moves the bytes, if both sides are plain.
 const SPLICE_AFTER: u8 = 4;
 
-/// Full reads that the sink has to take without a rest before reads become large. That is 2 MiB, more than the kernel takes for a slow
-/// peer. Unlike pipes, large rests are not limited in number.
-const LARGE_READS_AFTER: u8 = 64;
+/// The unit in which room is counted, so that it fits into a byte of each connection. It is the content of a full TLS record.
+const ROOM_UNIT_BYTES: usize = 16 * 1024;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BulkDetector {
-    /// Full reads in a row, up to [`SPLICE_AFTER`].
+    /// Full reads in a row that have left no rest, up to [`SPLICE_AFTER`].
     in_a_row: u8,
-    /// Full reads since the sink last left a rest.
-    since_rest: u8,
+    /// The last read was full, so the source probably has more.
+    was_full: bool,
+    /// What the sink is known to take.
+    room: u8,
 }
 
 impl BulkDetector {
+    /// The size of the next read. `sink_room` costs system calls, and is only asked when the room that it has reported is used up.
     #[inline]
-    pub(super) fn record_read(&mut self, is_full: bool, has_rest: bool) {
-        if has_rest {
-            *self = Self::default();
-        } else if is_full {
+    pub(super) fn read_bytes(&mut self, sink_room: impl FnOnce() -> usize) -> usize {
+        if !self.was_full {
+            return ReadBuffers::READ_BYTES;
+        }
+        if self.room == 0 {
+            self.room = u8::try_from(sink_room() / ROOM_UNIT_BYTES).unwrap_or(u8::MAX);
+        }
+        let room = usize::from(self.room) * ROOM_UNIT_BYTES;
+        ReadBuffers::LARGE_READ_BYTES.min(ReadBuffers::READ_BYTES + room)
+    }
+
+    #[inline]
+    pub(super) fn record_read(&mut self, length: usize, has_rest: bool) {
+        self.was_full = length >= ReadBuffers::READ_BYTES;
+        if self.was_full && !has_rest {
             self.in_a_row = (self.in_a_row + 1).min(SPLICE_AFTER);
-            self.since_rest = self.since_rest.saturating_add(1);
+            let used = u8::try_from(length.div_ceil(ROOM_UNIT_BYTES)).unwrap_or(u8::MAX);
+            self.room = self.room.saturating_sub(used);
         } else {
-            self.in_a_row = 0;
+            (self.in_a_row, self.room) = (0, 0);
         }
     }
 
-    /// A splice found little data, or no pipe. The next full read allows another one.
-    pub(super) const fn record_short_splice(&mut self) {
-        self.in_a_row = SPLICE_AFTER - 1;
+    /// A splice has used up room. `is_short`: it found little data, or no pipe; the next full read allows another one.
+    pub(super) const fn record_splice(&mut self, is_short: bool) {
+        self.room = 0;
+        if is_short {
+            self.in_a_row = SPLICE_AFTER - 1;
+        }
     }
 
     pub(super) const fn may_splice(self) -> bool {
         self.in_a_row == SPLICE_AFTER
-    }
-
-    pub(super) const fn may_read_large(self) -> bool {
-        self.since_rest >= LARGE_READS_AFTER
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+
+    const KIB: usize = 1024;
 
     #[test]
-    fn reads_are_large_only_for_a_sink_that_has_kept_up_for_long() {
-        let mut bulk = BulkDetector::default();
-        for _ in 0..3 {
-            // The kernel's buffers of a slow peer take a megabyte at most.
-            for _ in 0..32 {
-                bulk.record_read(true, false);
-                assert!(!bulk.may_read_large());
+    fn messages_never_ask_for_the_room_and_a_quick_receiver_is_asked_once_for_two_large_reads() {
+        let (mut bulk, mut asked) = (BulkDetector::default(), 0);
+        let mut sizes = Vec::new();
+        for available in [300, 300, usize::MAX, usize::MAX, usize::MAX, usize::MAX, usize::MAX] {
+            let size = bulk.read_bytes(|| {
+                asked += 1;
+                256 * KIB
+            });
+            bulk.record_read(size.min(available), false);
+            sizes.push(size / KIB);
+        }
+        assert_eq!((sizes, asked), (vec![32, 32, 32, 128, 128, 128, 128], 2));
+    }
+
+    proptest! {
+        #[test]
+        fn no_rest_is_larger_than_a_usual_read(
+            steps in prop::collection::vec((0..300 * KIB, 1..300 * KIB), 1..60)
+        ) {
+            let (mut bulk, mut room, mut rest) = (BulkDetector::default(), 0, 0);
+            for (freed, available) in steps {
+                let flushed = rest.min(room + freed);
+                (room, rest) = (room + freed - flushed, rest - flushed);
+                if rest == 0 {
+                    let length = bulk.read_bytes(|| room).min(available);
+                    (room, rest) = (room.saturating_sub(length), length.saturating_sub(room));
+                    bulk.record_read(length, rest > 0);
+                    prop_assert!(rest <= ReadBuffers::READ_BYTES);
+                }
             }
-            bulk.record_read(true, true);
         }
-        for _ in 0..1000 {
-            bulk.record_read(true, false);
-            bulk.record_read(false, false);
-        }
-        assert!(bulk.may_read_large() && !bulk.may_splice());
-        bulk.record_read(false, true);
-        assert!(!bulk.may_read_large());
     }
 }

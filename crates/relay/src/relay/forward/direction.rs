@@ -26,6 +26,8 @@ pub(crate) struct ForwardEnv<'a> {
     pub(crate) guard: &'a ConnectionGuard,
     pub(crate) packets: Option<&'a mut PacketLimiter>,
     pub(crate) gate: Option<&'a mut PacketGate>,
+    /// The sink has been asked for its room in this poll. A slow one would only report that it has none left.
+    pub(crate) has_asked_room: bool,
 }
 
 /// How far this direction has ended.
@@ -348,12 +350,10 @@ impl Direction {
         {
             let pipes = env.guard.context.registry.buffers().pipes();
             let spliced = sink.poll_splice(from, pipes, spliceable);
-            match &spliced {
-                // Wait for the source; it will probably send much again.
-                Poll::Pending => {}
-                Poll::Ready(Ok(SpliceOutcome::Bytes(length)))
-                    if *length >= ReadBuffers::READ_BYTES => {}
-                Poll::Ready(_) => self.bulk.record_short_splice(),
+            // While it is pending, wait for the source; that will probably send much again.
+            if let Poll::Ready(spliced) = &spliced {
+                let is_full = matches!(spliced, Ok(SpliceOutcome::Bytes(length)) if *length >= ReadBuffers::READ_BYTES);
+                self.bulk.record_splice(!is_full);
             }
             match ready!(spliced) {
                 Ok(SpliceOutcome::Bytes(length)) => {
@@ -370,23 +370,30 @@ impl Direction {
             }
         }
         let step = ready!(with_scratch(|scratch| { self.copy(path, source, sink, env, scratch) }));
-        let full = matches!(step, Step::Bytes(length) if length >= ReadBuffers::READ_BYTES);
-        if full && !std::mem::replace(&mut self.had_full_read, true) {
+        let length = if let Step::Bytes(length) = step { length } else { 0 };
+        if length >= ReadBuffers::READ_BYTES && !std::mem::replace(&mut self.had_full_read, true) {
             let bytes = env.guard.context.settings.socket_buffer;
             source.bound_kernel_buffers(bytes);
             sink.bound_kernel_buffers(bytes);
         }
-        self.bulk.record_read(full, sink.unsent() > 0);
+        self.bulk.record_read(length, sink.unsent() > 0);
         Poll::Ready(step)
     }
 
     /// The size of the next read. Packet limits, the gate and the limit of unsent WebSocket frames rely on the usual size.
-    fn read_bytes(&self, path: RelayPath, sink: &Stream, env: &ForwardEnv<'_>) -> usize {
-        let is_large = self.bulk.may_read_large()
-            && sink.framing().is_none()
-            && env.gate.is_none()
-            && (path == RelayPath::ToClient || env.packets.is_none());
-        if is_large { ReadBuffers::LARGE_READ_BYTES } else { ReadBuffers::READ_BYTES }
+    fn read_bytes(&mut self, path: RelayPath, sink: &Stream, env: &mut ForwardEnv<'_>) -> usize {
+        // A gate may have appeared since the room was reported.
+        if env.gate.is_some() {
+            return ReadBuffers::READ_BYTES;
+        }
+        self.bulk.read_bytes(|| {
+            let context = &env.guard.context;
+            let may_be_large = !std::mem::replace(&mut env.has_asked_room, true)
+                && sink.framing().is_none()
+                && (path == RelayPath::ToClient || env.packets.is_none())
+                && context.registry.buffers().allows_large_reads();
+            if may_be_large { sink.room(context.settings.socket_buffer) } else { 0 }
+        })
     }
 
     /// Bytes that can be forwarded without inspection.

@@ -311,7 +311,12 @@ impl Relay {
         };
         let had_ended = direction.has_ended();
         let gate = self.leaving.as_mut().and_then(|leaving| leaving.gate(path));
-        let env = ForwardEnv { guard: &self.guard, packets: self.packets.as_deref_mut(), gate };
+        let env = ForwardEnv {
+            guard: &self.guard,
+            packets: self.packets.as_deref_mut(),
+            gate,
+            has_asked_room: false,
+        };
         let polled = direction.poll(path, source, sink, conditions, env);
         if direction.take_moved() {
             self.awaits_reply = path == RelayPath::ToBroker;

@@ -6,7 +6,7 @@ use super::pipe::SpliceOutcome;
 use super::position::FramingPosition;
 use super::send_buffer::SendBuffer;
 use crate::relay::kernel::{
-    PeerClose, TcpKeepalive, acknowledge, bound_kernel_buffers, clear_user_timeout,
+    PeerClose, TcpKeepalive, acknowledge, bound_kernel_buffers, clear_user_timeout, send_room,
 };
 use crate::relay::socket::Socket;
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -347,6 +347,11 @@ impl Stream {
     /// system calls.
     pub(crate) fn bound_kernel_buffers(&self, bytes: usize) {
         let _failed = bound_kernel_buffers(&self.socket, bytes);
+    }
+
+    /// How many bytes the kernel would take now, if it keeps `unsent_max` at most that are not sent yet.
+    pub(crate) fn room(&self, unsent_max: usize) -> usize {
+        send_room(&self.socket, unsent_max).unwrap_or(0)
     }
 
     /// Whether the other side has closed while it waited to be accepted, and not right after sending its data. It costs a system call only
