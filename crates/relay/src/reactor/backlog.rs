@@ -21,20 +21,20 @@ pub(crate) enum Backlog {
 
 impl Backlog {
     /// The time up to which all events have been fetched with `events`, which are those of the turn at `now`. `None`: timers have to wait.
-    /// `next_tick` is the one timer that the reactor does not know.
+    /// `next_check` is the one timer that the reactor does not know.
     #[inline]
     pub(crate) fn fetched_until(
         &mut self,
         reactor: &Reactor,
         events: &[Event],
         now: Instant,
-        next_tick: Instant,
+        next_check: Instant,
     ) -> Option<Instant> {
         if events.len() < EVENTS {
             *self = Self::Unmarked;
             return Some(now);
         }
-        self.follow_marker(reactor, events, now, next_tick)
+        self.follow_marker(reactor, events, now, next_check)
     }
 
     #[cold]
@@ -43,7 +43,7 @@ impl Backlog {
         reactor: &Reactor,
         events: &[Event],
         now: Instant,
-        next_tick: Instant,
+        next_check: Instant,
     ) -> Option<Instant> {
         let (fetched_until, next) = match *self {
             Self::Unmarked => (None, Self::Clearing),
@@ -51,7 +51,7 @@ impl Backlog {
             Self::Clearing => (None, Self::Marked(now)),
             Self::Marked(at) => (Some(at), Self::Marked(now)),
         };
-        *self = if now >= next_tick || reactor.has_due_timer(now) {
+        *self = if now >= next_check || reactor.has_due_timer(now) {
             reactor.queue_wakeup();
             next
         } else {

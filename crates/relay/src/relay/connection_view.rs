@@ -71,7 +71,8 @@ pub(super) struct ViewTime {
 
 impl ViewTime {
     pub(super) fn read(clock: &WorkerClock) -> Self {
-        Self { now: tidegate_runtime::clock::now(), tick: clock.now() }
+        let now = tidegate_runtime::clock::now();
+        Self { now, tick: clock.at(now) }
     }
 
     /// Shows a connection to `visitor`, under the lock of its details.

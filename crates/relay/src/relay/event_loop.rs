@@ -8,6 +8,7 @@
 use super::admission::Admission;
 use super::inbox::{self, AcceptedConnection, Work, WorkerInbox};
 use super::session::Session;
+use super::ticker::Ticker;
 use super::worker_clock::WorkerClock;
 use crate::reactor::background::Background;
 use crate::reactor::backlog::Backlog;
@@ -37,13 +38,10 @@ pub struct EventLoop<P> {
     /// Indexed by the key of the registry. Boxed, so that growing moves only pointers.
     sessions: Vec<Option<Box<Session<P>>>>,
     tasks: Vec<Task>,
-    clock: WorkerClock,
+    ticker: Ticker,
     now: Instant,
-    next_tick: Instant,
-    /// Idle connections were left for the next turn.
-    has_due: bool,
-    /// This tick came late and is postponed by one turn.
-    was_late: bool,
+    /// The last tick in which the slow connections were checked.
+    checked_slow_at: u32,
     backlog: Backlog,
     events: Events,
     /// Keys that requested a poll themselves. Empty between turns, like `events`; kept to reuse its memory.
@@ -70,11 +68,9 @@ impl<P: Admission + 'static> EventLoop<P> {
             inbox,
             sessions: Vec::new(),
             tasks: Vec::new(),
-            clock,
+            ticker: Ticker::new(clock, now),
             now,
-            next_tick: now + WorkerClock::TICK,
-            has_due: false,
-            was_late: false,
+            checked_slow_at: 0,
             backlog: Backlog::default(),
             events: Events(Vec::with_capacity(EVENTS)),
             scheduled: Vec::new(),
@@ -114,13 +110,14 @@ impl<P: Admission + 'static> EventLoop<P> {
     }
 
     fn turn(&mut self) -> io::Result<()> {
-        let until = if self.has_due { self.now } else { self.next_tick };
+        let until = self.ticker.wake_at(self.inbox.registry().first_check());
         let mut timeout = self.reactor.park(self.now, until);
         if !self.inbox.is_empty() || !self.agenda.is_empty() {
             timeout = Duration::ZERO;
         }
         self.reactor.wait(&mut self.events.0, timeout)?;
         self.now = Instant::now();
+        self.ticker.advance(self.now);
         let has_hellos = self.reactor.unpark(&mut self.scheduled);
         let fetched_until =
             self.backlog.fetched_until(&self.reactor, &self.events.0, self.now, until);
@@ -128,8 +125,8 @@ impl<P: Admission + 'static> EventLoop<P> {
             self.reactor.take_due_timers(at, &mut self.scheduled);
         }
         self.poll_ready();
-        if fetched_until.is_some() {
-            self.tick();
+        if fetched_until.is_some() && self.now >= until {
+            self.check_connections();
         }
         self.poll_scheduled();
         if has_hellos || !self.agenda.is_empty() {
@@ -257,27 +254,13 @@ impl<P: Admission + 'static> EventLoop<P> {
         }
     }
 
-    /// Advances the clock and closes idle connections.
-    ///
-    /// Time in which the process did not run (stopped, or on a host that was paused or moved) does not count as idle, because nothing could
-    /// be received. Afterwards the clock advances by only one tick, once pending events have been processed.
-    fn tick(&mut self) {
-        if self.now < self.next_tick && !self.has_due {
-            return;
-        }
-        let registry = self.inbox.registry();
-        if self.now >= self.next_tick {
-            let late = self.now - self.next_tick;
-            if late > WorkerClock::TICK && !std::mem::replace(&mut self.was_late, true) {
-                self.next_tick = self.now;
-                return;
-            }
-            self.was_late = false;
-            self.next_tick = self.now.max(self.next_tick + WorkerClock::TICK);
-            self.clock.advance();
+    /// Checks slow connections and closes idle ones. It follows the events, which may show that a connection is not idle.
+    fn check_connections(&mut self) {
+        let (registry, tick) = (self.inbox.registry(), self.ticker.tick());
+        if std::mem::replace(&mut self.checked_slow_at, tick) != tick {
             registry.check_slow();
         }
-        self.has_due = !registry.close_idle(self.clock.now());
+        registry.close_idle(tick);
     }
 
     fn begin(&mut self, key: u32, session: Session<P>) {
@@ -401,7 +384,6 @@ mod tests {
         for has_earlier_wakeup in [false, true] {
             let mut saturated = Saturated::new();
             let (key, polls) = saturated.count_polls();
-            saturated.event_loop.next_tick = Instant::now() + Duration::from_secs(3600);
             for fired in 0..5 {
                 if has_earlier_wakeup {
                     saturated.event_loop.reactor.queue_wakeup();
@@ -418,13 +400,14 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_of_a_saturated_worker_advances() {
+    fn a_saturated_worker_checks_its_connections() {
         let mut saturated = Saturated::new();
-        saturated.event_loop.next_tick = Instant::now();
-        // A tick that comes late waits for all events once more.
+        let registry = Arc::clone(saturated.event_loop.inbox.registry());
+        registry.watch_idle(7, 1, 0);
+        assert_eq!(registry.first_check(), 0);
         for _ in 0..TURNS_FOR_ALL * 4 {
             saturated.turn();
         }
-        assert!(saturated.event_loop.clock.now() > 0);
+        assert_eq!(registry.first_check(), crate::relay::ticker::NEVER);
     }
 }

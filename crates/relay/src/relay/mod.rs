@@ -32,6 +32,7 @@ mod settings;
 mod socket;
 #[cfg(feature = "simulation")]
 pub mod socketless;
+mod ticker;
 mod worker_clock;
 
 pub use abuse_tracker::AbuseTracker;

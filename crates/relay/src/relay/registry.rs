@@ -5,6 +5,7 @@ use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView, View
 use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQueue};
 use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
 use super::migration::{MigratedConnection, MigrationGuard};
+use super::ticker::NEVER;
 use super::worker_clock::WorkerClock;
 use crate::reactor::Reactor;
 use crate::reactor::waker::Waker;
@@ -16,7 +17,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::priority::{CONTROL_THREAD, give_way};
@@ -32,6 +33,8 @@ pub struct ConnectionRegistry {
     open: Arc<AtomicUsize>,
     /// Connections were marked for closing to free memory; the event loop polls them first.
     has_shed: AtomicBool,
+    /// No connection has to be checked before this tick. Only the worker's own thread uses it.
+    first_check: AtomicU32,
     is_leaving: AtomicBool,
     /// The process that takes over connections can continue inside packets and frames.
     supports_positions: AtomicBool,
@@ -97,6 +100,7 @@ impl ConnectionRegistry {
             }),
             open: Arc::default(),
             has_shed: AtomicBool::new(false),
+            first_check: AtomicU32::new(NEVER),
             is_leaving: AtomicBool::new(false),
             supports_positions: AtomicBool::new(false),
             reactor: Arc::new(Reactor::new()?),
@@ -385,6 +389,17 @@ impl ConnectionRegistry {
     /// Checks the connection at `key` at tick `at`, and closes it if it has been idle for `timeout` ticks by then.
     pub(super) fn watch_idle(&self, key: u32, timeout: u32, at: u32) {
         self.table.lock().idle.watch(key, timeout, at);
+        self.check_by(at);
+    }
+
+    /// The tick for which the worker has to wake. It may be earlier than necessary.
+    #[inline]
+    pub(super) fn first_check(&self) -> u32 {
+        self.first_check.load(Relaxed)
+    }
+
+    fn check_by(&self, tick: u32) {
+        self.first_check.store(self.first_check().min(tick), Relaxed);
     }
 
     /// The idle time of the connection at `key` counts from tick `until`, which is in the future.
@@ -396,6 +411,7 @@ impl ConnectionRegistry {
     pub(super) fn watch_ping(&self, key: u32, interval: u32, now: u32) {
         let at = now.saturating_add(interval);
         self.table.lock().pings.watch(key, interval, at);
+        self.check_by(at);
     }
 
     /// Updates what is buffered for the connection at `key`. Over the instance's limit, the connections that have been slow for longest are
@@ -409,6 +425,9 @@ impl ConnectionRegistry {
     ) {
         let mut table = self.table.lock();
         table.slow.charge(key, charge, buffered, now);
+        if buffered.bytes > 0 {
+            self.check_by(now + 1);
+        }
         if table.shed() {
             self.has_shed.store(true, Relaxed);
         }
@@ -439,10 +458,10 @@ impl ConnectionRegistry {
         }
     }
 
-    /// Closes connections that have been idle for too long, and requests pings. `false`: idle ones are left for another call.
-    pub(super) fn close_idle(&self, now: u32) -> bool {
+    /// Closes connections that have been idle for too long, and requests pings. If some are left, the first check is due at once.
+    pub(super) fn close_idle(&self, now: u32) {
         let mut table = self.table.lock();
-        let Table { connections, idle, pings, .. } = &mut *table;
+        let Table { connections, idle, pings, slow, .. } = &mut *table;
         for _ in 0..BATCH {
             let Some(idle::DueCheck { key, timeout: interval }) = pings.pop(now) else {
                 break;
@@ -458,7 +477,7 @@ impl ConnectionRegistry {
         }
         for _ in 0..BATCH {
             let Some(check) = idle.pop(now) else {
-                return true;
+                break;
             };
             let Some(connection) = connections.get(check.key as usize) else {
                 continue;
@@ -478,7 +497,10 @@ impl ConnectionRegistry {
                 idle.watch(check.key, check.timeout, now + 1);
             }
         }
-        false
+        // Pings that are left wait for the next tick.
+        let first_ping = pings.first_check().map(|at| at.max(now + 1));
+        let checks = [idle.first_check(), first_ping, slow.keys().next().map(|_| now + 1)];
+        self.first_check.store(checks.into_iter().flatten().min().unwrap_or(NEVER), Relaxed);
     }
 }
 

@@ -65,6 +65,11 @@ impl IdleWatch {
         }
     }
 
+    /// The tick of the next check of any connection.
+    pub(crate) fn first_check(&self) -> Option<u32> {
+        self.due.first().map(|(at, _)| *at)
+    }
+
     /// Removes and returns the next connection that is due at `now`.
     pub(crate) fn pop(&mut self, now: u32) -> Option<DueCheck> {
         let (at, key) = *self.due.first()?;

@@ -1,0 +1,152 @@
+//! Advances the clock of a worker, and decides how long the worker may sleep.
+//!
+//! A worker wakes for ticks only as the check of a connection comes near, and then counts those that it has slept through. Time in which
+//! the process did not run (stopped, or on a host that was paused or moved) must not count as idle, because nothing could be received. Such
+//! a pause shows as a wake-up that comes late.
+
+use super::worker_clock::WorkerClock;
+use tokio::time::Instant;
+
+/// A pause that ends before the sleep does goes unnoticed. So a sleep takes only this fraction of the time until the first check, and a pause
+/// cannot use up a short timeout.
+const SLEEP_FRACTION: u32 = 4;
+
+/// The longest sleep while a check is pending: five seconds, which is half of the default `keep_alive_slack`.
+const SLEEP_TICKS_MAX: u32 = 20;
+
+/// The same without any check: a day.
+const REST_TICKS_MAX: u32 = 345_600;
+
+/// The tick of a check if there is none.
+pub(super) const NEVER: u32 = u32::MAX;
+
+#[derive(Debug)]
+pub(super) struct Ticker {
+    clock: WorkerClock,
+    next_tick: Instant,
+    /// The tick of the first check, for which `wake_at` was computed. `None`: the clock has advanced since.
+    planned_for: Option<u32>,
+    wake_at: Instant,
+    /// A late wake-up has been postponed by one turn.
+    was_late: bool,
+}
+
+impl Ticker {
+    pub(super) fn new(clock: WorkerClock, now: Instant) -> Self {
+        clock.advance(0, now.into_std());
+        let next_tick = now + WorkerClock::TICK;
+        Self { clock, next_tick, planned_for: None, wake_at: next_tick, was_late: false }
+    }
+
+    pub(super) fn tick(&self) -> u32 {
+        self.clock.now()
+    }
+
+    /// When to wake for a check at the tick `due`. That may be in the past.
+    #[inline]
+    pub(super) fn wake_at(&mut self, due: u32) -> Instant {
+        if self.planned_for != Some(due) {
+            self.plan(due);
+        }
+        self.wake_at
+    }
+
+    fn plan(&mut self, due: u32) {
+        let ticks = match due {
+            NEVER => REST_TICKS_MAX,
+            _ => due.saturating_sub(self.tick()).div_ceil(SLEEP_FRACTION).min(SLEEP_TICKS_MAX),
+        };
+        self.planned_for = Some(due);
+        self.wake_at = self.next_tick + WorkerClock::TICK * ticks - WorkerClock::TICK;
+    }
+
+    /// Call this after each wait, before any connection reads the clock.
+    #[inline]
+    pub(super) fn advance(&mut self, now: Instant) {
+        if now >= self.next_tick {
+            self.catch_up(now);
+        }
+    }
+
+    fn catch_up(&mut self, now: Instant) {
+        let is_late = now > self.wake_at.max(self.next_tick) + WorkerClock::TICK;
+        if is_late && !std::mem::replace(&mut self.was_late, true) {
+            // Nobody knows when the pause began, so the whole sleep counts as one tick. That comes in the next turn, because the events of
+            // this one may have been fetched before the pause.
+            (self.next_tick, self.wake_at) = (now, now);
+            return;
+        }
+        if is_late {
+            self.next_tick = now;
+        }
+        let missed = WorkerClock::whole_ticks(now - self.next_tick);
+        let began_at = self.next_tick + WorkerClock::TICK * missed;
+        self.clock.advance(missed + 1, began_at.into_std());
+        self.next_tick = began_at + WorkerClock::TICK;
+        self.planned_for = None;
+        self.was_late = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    fn started() -> (Ticker, Instant) {
+        let start = Instant::now();
+        (Ticker::new(WorkerClock::default(), start), start)
+    }
+
+    #[test]
+    fn a_worker_wakes_more_often_as_its_first_check_comes_near_and_never_after_it() {
+        let (mut ticker, start) = started();
+        let mut slept_ticks = Vec::new();
+        while ticker.tick() < 120 {
+            let (before, at) = (ticker.tick(), ticker.wake_at(120));
+            ticker.advance(at + ms(1));
+            slept_ticks.push(ticker.tick() - before);
+        }
+        assert_eq!(slept_ticks, [20, 20, 20, 15, 12, 9, 6, 5, 4, 3, 2, 1, 1, 1, 1]);
+        assert_eq!(ticker.wake_at(120), start + ms(30_000), "a check that is left is due at once");
+        assert!(ticker.wake_at(NEVER) > start + Duration::from_secs(3600));
+        assert_eq!(ticker.wake_at(121), start + ms(30_250));
+    }
+
+    #[test]
+    fn the_clock_is_right_for_an_event_and_for_other_threads_during_a_sleep() {
+        let (mut ticker, start) = started();
+        ticker.wake_at(NEVER);
+        assert_eq!(ticker.clock.at((start + ms(60_100)).into_std()), 240);
+        ticker.advance(start + ms(60_100));
+        assert_eq!(ticker.tick(), 240);
+        assert_eq!(ticker.clock.at((start + ms(60_300)).into_std()), 241);
+    }
+
+    #[test]
+    fn a_pause_counts_as_one_tick_and_only_after_another_turn() {
+        for due in [1, 8, 400] {
+            let (mut ticker, start) = started();
+            ticker.wake_at(due);
+            let resumed = start + ms(600_000);
+            ticker.advance(resumed);
+            assert_eq!((ticker.tick(), ticker.wake_at(due)), (0, resumed));
+            ticker.advance(resumed + ms(1));
+            assert_eq!(ticker.tick(), 1);
+        }
+    }
+
+    #[test]
+    fn the_clock_advances_although_every_turn_is_late() {
+        let (mut ticker, start) = started();
+        for turn in 1..=10 {
+            ticker.wake_at(1);
+            ticker.advance(start + ms(1000 * turn));
+        }
+        assert_eq!(ticker.tick(), 5);
+    }
+}
