@@ -43,6 +43,7 @@ use tidegate_runtime::metrics::Metrics;
 use tidegate_runtime::orders::Orders;
 use tidegate_runtime::priority::CONTROL_THREAD;
 use tidegate_runtime::tasks::{TaskThread, Tasks};
+use tidegate_runtime::timers;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -129,6 +130,7 @@ impl Control {
     }
 
     async fn build(mut self) -> Result<ControlLoop, StartError> {
+        timers::start().map_err(StartError::Thread)?;
         let (path, digest) = self.file.clone().unzip();
         let active = watch::Sender::new(ActiveConfig::new(&self.config, digest));
         let assembly = self.assembly(&active);

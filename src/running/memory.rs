@@ -13,10 +13,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_relay::listener::{ConnectionLimit, MemoryMax};
 use tidegate_runtime::files::{self, LIST_BYTES_MAX};
+use tidegate_runtime::timers::sleep_about;
 
 /// The polling interval, and the one above half of the limit. A storm of handshakes takes some hundred megabytes per second.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL_NEAR_LIMIT: Duration = Duration::from_millis(100);
+
+/// The interval far from the limit while no clients come. The first one causes a reading. Finding the limit takes a dozen files.
+const POLL_INTERVAL_AT_REST: Duration = Duration::from_secs(5);
 
 /// More than a client takes in its TLS handshake, with its sockets. Memory is read again as soon as so many clients have come that they
 /// could have used it up, because a small container fills between two polls.
@@ -46,6 +50,13 @@ pub(crate) struct Memory {
     max: AtomicU64,
     /// What the last check has found, so that it is logged once.
     obstacle: Mutex<Option<MemoryObstacle>>,
+}
+
+/// Memory is read again after this time, or after so many clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ReadingPace {
+    interval: Duration,
+    clients: u64,
 }
 
 /// Why `limits.memory` does not work as it is written.
@@ -84,19 +95,31 @@ impl Memory {
 
     pub(crate) async fn watch(
         self: Arc<Self>,
-        active_config: ConfigReceiver,
+        mut active_config: ConfigReceiver,
         connection_limit: Arc<ConnectionLimit>,
     ) {
+        let mut pace = ReadingPace { interval: POLL_INTERVAL, clients: 0 };
         loop {
-            let configured = active_config.borrow().config.limits.memory;
+            let configured = active_config.borrow_and_update().config.limits.memory;
             let interval = self.check(configured, &connection_limit, read_text);
-            connection_limit.set_clients_until_reading(self.clients_until_reading());
+            let have_clients_come = connection_limit.clients_until_reading() != pace.clients;
+            pace = self.pace(interval, have_clients_come);
+            connection_limit.set_clients_until_reading(pace.clients);
             tokio::select! {
                 biased;
                 () = connection_limit.memory_reading_due() => {}
-                () = tokio::time::sleep(interval) => {}
+                Ok(()) = active_config.changed() => {}
+                () = sleep_about(pace.interval) => {}
             }
         }
+    }
+
+    /// `interval` is the result of the last check.
+    fn pace(&self, interval: Duration, have_clients_come: bool) -> ReadingPace {
+        if interval == POLL_INTERVAL && !have_clients_come {
+            return ReadingPace { interval: POLL_INTERVAL_AT_REST, clients: 1 };
+        }
+        ReadingPace { interval, clients: self.clients_until_reading() }
     }
 
     /// Above the limit no client gets in, so refusing a flood causes no readings.
@@ -379,6 +402,16 @@ mod tests {
             let memory = Memory { used: mebibytes(used), max: mebibytes(max), ..Memory::default() };
             assert_eq!(memory.clients_until_reading(), clients, "{used} of {max}");
         }
+    }
+
+    #[test]
+    fn readings_become_rare_only_far_from_the_limit_and_until_the_next_client() {
+        let memory = Memory { max: (1 << 30).into(), ..Memory::default() };
+        let usual = |interval| ReadingPace { interval, clients: 16384 };
+        let resting = ReadingPace { interval: POLL_INTERVAL_AT_REST, clients: 1 };
+        assert_eq!(memory.pace(POLL_INTERVAL, false), resting);
+        assert_eq!(memory.pace(POLL_INTERVAL, true), usual(POLL_INTERVAL));
+        assert_eq!(memory.pace(POLL_INTERVAL_NEAR_LIMIT, false), usual(POLL_INTERVAL_NEAR_LIMIT));
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! The cluster's one task. It passes received messages to the [`MemberProtocol`], which decides what to send and which members are alive.
 //! With one task and no lock, a datagram is in the view, and its counts are with the pickers, in the turn in which it arrives.
 
-use super::alarm::Alarm;
 use super::announcer::{self, ChangeLogger};
 use super::datagram::{DatagramKind, RejectReason};
 use super::incompatible::IncompatibilityDetector;
@@ -15,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tidegate_runtime::clock::{now, unix_ms};
 use tidegate_runtime::orders::Orders;
+use tidegate_runtime::timers;
 use tidegate_tier::members::codec::{self, DecodeError};
 use tidegate_tier::members::counts::KnownLists;
 use tidegate_tier::members::own_record::{OwnRecord, PoolReport};
@@ -99,10 +99,11 @@ impl Core {
 
     pub(super) async fn run(mut self, cancel: CancellationToken) {
         let guard = cancel.clone().drop_guard();
-        let mut alarm = Alarm::new();
+        let mut alarm = timers::sleep_until(now());
         loop {
             self.reader.update_watch(now());
             let wake = self.next_wake();
+            alarm.reset(wake);
             tokio::select! {
                 // The socket comes after the signals, so that a flood of datagrams does not delay the own record or the goodbye.
                 biased;
@@ -128,7 +129,7 @@ impl Core {
                 }
                 Some(addr) = self.channels.found.recv() => self.protocol.contact(addr, now()),
                 () = self.reader.readable() => self.read(),
-                () = alarm.wait_until(wake) => {
+                () = &mut alarm => {
                     if self.reader.pace.poll_at().is_some() || now() > wake + LATE_AFTER {
                         self.read();
                     }
@@ -314,9 +315,7 @@ impl Core {
             for message in messages {
                 // Sealed once for all receivers.
                 let datagrams = self.transport.seal(kind, &message);
-                for to in &to {
-                    self.transport.send(*to, kind, &datagrams);
-                }
+                self.transport.send_to_each(&to, kind, &datagrams);
             }
         }
     }

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tidegate_runtime::clock::{WallClock, unix_nanos};
+use tidegate_runtime::timers::sleep_about;
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::Instant;
@@ -190,7 +191,7 @@ impl Gossip {
                 Ok(()) = self.addr.changed() => break ExitReason::Changed,
                 Ok(()) = self.interval.changed() => break ExitReason::Changed,
                 Ok(()) = self.seeds.changed() => {}
-                () = tokio::time::sleep(wait) => {}
+                () = sleep_about(wait) => {}
             }
         };
         // An error means that the task has already ended.

@@ -11,7 +11,6 @@
 // Exceptions use `expect`, which warns when they are no longer needed.
 #![warn(clippy::allow_attributes)]
 
-mod alarm;
 mod announcer;
 mod budget;
 mod core;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tidegate_api::member_reply::StatusReply;
 use tidegate_api::member_request::MemberRequest;
 use tidegate_runtime::clock::now;
+use tidegate_runtime::timers::sleep_about;
 use tidegate_tier::members::roster::{Attendance, SeedAddresses, SeedRoster};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::mpsc::{self, error::TryRecvError};
@@ -53,7 +54,7 @@ impl RollCall {
                 }
                 // A member that starts and ends between two reviews must be seen at its address, too.
                 Ok(()) = self.view.changed() => {}
-                () = tokio::time::sleep(REVIEW_INTERVAL) => {}
+                () = sleep_about(REVIEW_INTERVAL) => {}
             }
             queries.retain_mut(|query: &mut SeedQuery| query.poll(&mut roster));
             let members = Arc::clone(&self.view.borrow_and_update());

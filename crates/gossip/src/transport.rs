@@ -13,7 +13,8 @@ use super::parts::{self, Assembler};
 use super::stats::ClusterStats;
 use super::virtual_network::VirtualSocket;
 use arc_swap::ArcSwapOption;
-use std::io;
+use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, SocketAddrAny, sendmmsg};
+use std::io::{self, IoSlice};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -150,6 +151,42 @@ impl ClusterTransport {
                 Err(_) => {
                     self.stats.send_errors.fetch_add(1, Relaxed);
                 }
+            }
+        }
+    }
+
+    /// The same for several members, with one system call for each datagram.
+    pub(super) fn send_to_each(
+        &self,
+        to: &[SocketAddr],
+        kind: DatagramKind,
+        datagrams: &[Vec<u8>],
+    ) {
+        let socket = self.socket.load();
+        let Some(socket) = socket.as_deref().filter(|_| to.len() > 1) else {
+            return to.iter().for_each(|to| self.send(*to, kind, datagrams));
+        };
+        let to = to.iter();
+        #[cfg(test)]
+        let to = to.filter(|to| !self.is_cut_off(**to));
+        let mut receivers: Vec<_> =
+            to.map(|to| (SocketAddrAny::from(*to), SendAncillaryBuffer::default())).collect();
+        for datagram in datagrams {
+            let content = [IoSlice::new(datagram)];
+            let messages = receivers.iter_mut();
+            let mut messages: Vec<_> =
+                messages.map(|(to, none)| MMsgHdr::new_with_addr(to, &content, none)).collect();
+            let mut left = &mut messages[..];
+            while !left.is_empty() {
+                // The call ends before the first receiver that fails, and the next call reports that.
+                let sent = sendmmsg(socket, left, SendFlags::empty()).unwrap_or(0);
+                for _ in 0..sent {
+                    self.stats.sent[kind.index()].add(datagram.len());
+                }
+                if sent == 0 {
+                    self.stats.send_errors.fetch_add(1, Relaxed);
+                }
+                left = &mut left[sent.max(1)..];
             }
         }
     }

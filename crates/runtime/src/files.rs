@@ -31,7 +31,8 @@ pub fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
         return Err(too_large(bytes_max));
     }
     let silence_max = (!is_from_caller(path)).then_some(&SILENCE_MAX);
-    let mut content = Vec::new();
+    // The kernel's own files report no length, and an empty vector would take five reads to grow to theirs.
+    let mut content = Vec::with_capacity(4096);
     let mut limited = (&file).take(bytes_max + 1);
     loop {
         if !about.is_file() {

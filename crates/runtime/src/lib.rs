@@ -1,6 +1,6 @@
 //! What every part of a running instance needs, and none of them owns. It knows no connection, broker or configuration.
 //!
-//! - Time and threads: [`clock`], [`tasks`], [`priority`].
+//! - Time and threads: [`clock`], [`timers`], [`tasks`], [`priority`].
 //! - What operators see: [`log`], [`metrics`], and their words in [`close_reason`], [`client_class`] and [`units`].
 //! - What operators have ordered: [`orders`].
 //! - The host: [`local_addresses`], [`dual_stack`], [`files`] and their [`encoding`], [`secret`], and [`faults`] for tests.
@@ -23,4 +23,5 @@ pub mod orders;
 pub mod priority;
 pub mod secret;
 pub mod tasks;
+pub mod timers;
 pub mod units;

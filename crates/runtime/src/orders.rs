@@ -3,7 +3,8 @@
 //! The admin API writes to it and reads its own writes. The cluster's task sends what was written here to the other members and merges what
 //! they send; without a cluster, nothing is sent. Everything that follows orders watches [`Orders::view`].
 
-use crate::clock::{WallClock, unix_ms};
+use crate::clock::{WallClock, now, unix_ms};
+use crate::timers;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::orders::book::{OrderBook, OrdersView};
@@ -104,7 +105,7 @@ impl Orders {
                 .map_or(POLL_INTERVAL_MAX, |next| next.min(POLL_INTERVAL_MAX));
             tokio::select! {
                 biased;
-                () = tokio::time::sleep(next) => {}
+                () = timers::sleep_until(now() + next) => {}
                 () = self.written() => {}
             }
             if self.0.book.expire(unix_ms(&self.0.clock)) {

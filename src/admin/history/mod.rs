@@ -21,8 +21,9 @@ use tidegate_brokers::pool::EndpointReport;
 use tidegate_runtime::clock::wall_ms;
 use tidegate_runtime::close_reason::{ByReason, CloseReason};
 use tidegate_runtime::metrics::{Metrics, ProcessUsage};
+use tidegate_runtime::timers::sleep_until;
 use tidegate_tier::endpoint::EndpointId;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 /// Brokers with a history, over all pools.
 const ENDPOINTS_MAX: usize = 128;
@@ -84,7 +85,7 @@ impl MetricHistory {
         self.0.lock().baselines = Some([Arc::clone(&first), first]);
         loop {
             let due = self.0.lock().due(Instant::now());
-            sleep_until(due).await;
+            sleep_until(due.into_std()).await;
             let (point, counts) = read(&metrics);
             let mut point = counts.since(&before, point);
             // Clients that an upgrade could not move are still clients of this instance.

@@ -23,6 +23,7 @@ use std::time::Duration;
 use tidegate_relay::listener::{AccessList, AddressSet, ListKind, read_list};
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::secret::Secret;
+use tidegate_runtime::timers::sleep_about;
 use tidegate_tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
 use tokio::task::{self, JoinError, JoinSet};
 use tokio::time::Instant;
@@ -168,7 +169,7 @@ impl CertificateWatch {
                         }
                     }
                 }
-                () = tokio::time::sleep_until(self.next_check) => {
+                () = sleep_about(self.next_check.duration_since(Instant::now())) => {
                     self.next_check = Instant::now() + POLL_INTERVAL;
                     self.start_checks(&active.load(), &pools.load().current);
                     self.start_token_checks(admin.settings());

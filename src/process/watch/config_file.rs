@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tidegate_api::orders::ReloadOrder;
 use tidegate_runtime::files;
+use tidegate_runtime::timers::sleep_about;
 use tokio::sync::{mpsc, oneshot};
 
 /// A changed file is read when it is still the same at the next check, because then it is complete.
@@ -42,7 +43,7 @@ async fn watch_with(
     let mut handled = known;
     let mut is_read = false;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        sleep_about(POLL_INTERVAL).await;
         let stamp = on_blocking_thread(&path, stamp).await;
         if last_stamp != Some(stamp) {
             last_stamp = Some(stamp);

@@ -4,11 +4,13 @@ use super::outcome::{OutcomeKind, ProbeOutcome};
 use super::pace::ProbePace;
 use super::prober::Prober;
 use super::stats::ProbeStats;
+use futures_util::FutureExt as _;
 use std::sync::Arc;
+use tidegate_runtime::timers::sleep_until;
 use tidegate_tier::endpoint::Target;
 use tidegate_tier::event::PoolEvent;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(super) struct Checker<P> {
@@ -50,13 +52,16 @@ impl<P: Prober> Checker<P> {
                     return;
                 }
             }
-            let next = started + self.pace.after(kind);
-            let earliest = ended + self.pace.pause();
-            sleep_until(earliest).await;
+            let earliest = (ended + self.pace.pause()).into_std();
+            let next = earliest.max((started + self.pace.after(kind)).into_std());
             tokio::select! {
                 biased;
                 () = sleep_until(next) => {}
-                () = self.recheck.notified() => {}
+                () = self.recheck.notified() => {
+                    sleep_until(earliest).await;
+                    // The probe that follows also serves the requests during the pause.
+                    self.recheck.notified().now_or_never();
+                }
             }
         }
     }

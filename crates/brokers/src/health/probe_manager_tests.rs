@@ -227,6 +227,18 @@ async fn a_recheck_is_at_once_and_a_storm_is_a_few_probes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn all_rechecks_during_one_pause_cause_one_probe() {
+    let bench = Bench::start(&[], up([1]));
+    let pause = settings().fast_interval / 5;
+    for _ in 0..3 {
+        sleep(pause / 4).await;
+        bench.recheck.send(endpoint(1)).await.unwrap();
+    }
+    sleep(pause * 3).await;
+    assert_eq!(bench.probe_times(1), [Duration::ZERO, pause]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn probing_continues_after_the_recheck_channel_closes() {
     let mut bench = Bench::start(&[], up([1]));
     bench.recheck = mpsc::channel(1).0;

@@ -4,11 +4,11 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_runtime::clock::now;
+use tidegate_runtime::timers::sleep_about;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::slowness::{BrokerLoad, ShareChange, ShareFactor, Slowness};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, timeout_at};
 
 /// Time between two evaluations, while there is data.
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,11 +64,16 @@ impl Comparison {
     pub(super) async fn run(&self, actor: mpsc::Sender<PoolEvent>) {
         loop {
             self.work.notified().await;
-            let mut next = Instant::now();
+            let mut next = now();
             loop {
-                let is_due = timeout_at(next, self.recovered.notified()).await.is_err();
+                let is_due = tokio::select! {
+                    biased;
+                    () = self.recovered.notified() => false,
+                    () = sleep_about(next.saturating_duration_since(now())) => true,
+                };
                 if is_due {
-                    next = Instant::now() + EVALUATION_INTERVAL;
+                    // From the planned time, so that early timers do not add up.
+                    next = (next + EVALUATION_INTERVAL).max(now() + EVALUATION_INTERVAL / 2);
                 }
                 for event in self.evaluate(is_due) {
                     // The actor lives as long as the pool.

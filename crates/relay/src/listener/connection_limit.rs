@@ -85,6 +85,11 @@ impl ConnectionLimit {
         self.clients_until_reading.store(clients, Relaxed);
     }
 
+    /// What is left of that number.
+    pub fn clients_until_reading(&self) -> u64 {
+        self.clients_until_reading.load(Relaxed)
+    }
+
     /// Waits until the memory in use has to be read again. Cancel-safe.
     pub async fn memory_reading_due(&self) {
         self.reading_due.notified().await;

@@ -119,8 +119,9 @@ fn pack(value: &impl Serialize) -> Option<Vec<u8>> {
     // Enough for the counts of a hundred brokers.
     let mut bytes = Vec::with_capacity(512);
     bytes.push(FORMAT_VERSION);
-    options().serialize_into(&mut bytes, value).ok()?;
-    Some(bytes)
+    // With a limit, bincode would first go through the value to find its size.
+    options().with_no_limit().serialize_into(&mut bytes, value).ok()?;
+    (bytes.len() as u64 - 1 <= UPDATE_BYTES_MAX).then_some(bytes)
 }
 
 /// Decodes any message of this format.
