@@ -21,6 +21,7 @@ use tidegate_tier::closing::table::{JobRequest, JobTable, STEP};
 use tokio::sync::Notify;
 
 /// How often an instance without jobs checks for brokers that are down or have vanished, fallbacks that end, and removed pools.
+/// While it has none of those, it sleeps.
 const IDLE_STEP: Duration = Duration::from_millis(250);
 
 /// Decides the phase of a job in each step, under the lock of the table.
@@ -97,7 +98,9 @@ impl Closer {
         let mut announced = AnnouncedCloses::default();
         let mut select_at = now();
         loop {
-            // First, so that no selection finds them again.
+            let rest = self.rest();
+            self.record_returns();
+            // Before the selections, so that none finds them again.
             self.close_announced(&mut announced);
             if now() >= select_at {
                 self.select_again();
@@ -109,12 +112,27 @@ impl Closer {
             self.watch_fallbacks();
             self.watch_removed_pools(&mut removed_pools);
             self.watch_levels(&mut level_timer);
-            let pause = if self.step(&mut announced) { STEP } else { IDLE_STEP };
+            let has_jobs = self.step(&mut announced);
+            let is_idle = !has_jobs && announced.is_empty() && asked_hosts.is_empty();
+            let rest = rest.filter(|_| is_idle);
+            let pause = async {
+                tokio::time::sleep(if has_jobs { STEP } else { IDLE_STEP }).await;
+                if let Some(rest) = rest {
+                    rest.await;
+                }
+            };
             tokio::select! {
                 biased;
-                () = tokio::time::sleep(pause.min(level_timer.due_in())) => {}
+                _either = tokio::time::timeout(level_timer.due_in(), pause) => {}
                 () = self.submitted.notified() => {}
             }
+        }
+    }
+
+    /// Comes before any job is submitted, because after a rest the returns are those of jobs that have ended.
+    fn record_returns(&self) {
+        for outcome in self.wills.take_moves() {
+            self.table.lock().record_return(outcome);
         }
     }
 
@@ -122,11 +140,7 @@ impl Closer {
     fn step(&self, announced: &mut AnnouncedCloses) -> bool {
         self.select_batches();
         let hold_share = self.wills.hold_share();
-        let moves = self.wills.take_moves();
         let mut table = self.table.lock();
-        for outcome in moves {
-            table.record_return(outcome);
-        }
         let has_jobs = table.iter().next().is_some();
         if has_jobs {
             let (peers, now) = (self.peers(), now());

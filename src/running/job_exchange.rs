@@ -34,6 +34,11 @@ impl JobExchange {
         self.view.lock().as_ref().map(|view| Arc::clone(&view.borrow()))
     }
 
+    /// The same, and its changes.
+    pub(crate) fn views(&self) -> Option<watch::Receiver<Arc<ClusterView>>> {
+        self.view.lock().clone()
+    }
+
     /// Uses this cluster from now on, and notifies it of changes. Never returns.
     pub(crate) async fn connect(self: Arc<Self>, cluster: Cluster) {
         *self.view.lock() = Some(cluster.view());

@@ -11,6 +11,7 @@ use tidegate_brokers::health::ProbeCollector;
 use tidegate_brokers::pool::{Pool, PoolCollector};
 use tidegate_relay::wills::{WillCollector, Wills};
 use tidegate_runtime::metrics::{LiveCollector, Metrics};
+use tokio::sync::watch;
 
 /// Clones share the list.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +19,7 @@ pub(crate) struct PoolSet {
     pools: Arc<ArcSwap<Pools>>,
     /// Reloads and the closer both change the list.
     changing: Arc<Mutex<()>>,
+    changed: watch::Sender<()>,
     jobs: Arc<JobExchange>,
     name: Arc<NameExchange>,
 }
@@ -68,6 +70,12 @@ impl PoolSet {
     pub(crate) fn change(&self, change: impl FnOnce(&Pools) -> Pools) {
         let _changing = self.changing.lock();
         self.pools.store(Arc::new(change(&self.now())));
+        self.changed.send_replace(());
+    }
+
+    /// Signals each change of the list.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
     }
 
     /// The jobs that close connections, which travel in the records of the pools.

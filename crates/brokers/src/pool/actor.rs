@@ -3,13 +3,14 @@
 use super::Pool;
 use std::sync::Arc;
 use std::time::Instant;
+use tidegate_runtime::timers;
 use tidegate_tier::balance::EndpointTraffic;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::pool_state::{
     Effects, Notice, PoolState, PoolStateSettings, Transition,
 };
-use tidegate_tier::health::snapshot::{EndpointState, PoolSnapshot};
+use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -118,7 +119,7 @@ impl Actor {
         if effects.changed {
             // The picker first, so that it already follows the snapshot that others read.
             self.update_picker();
-            self.publish.send_replace(Arc::new(self.state.snapshot()));
+            self.publish_snapshot();
             self.pool.changed().notify_one();
             self.pool.wake_all_waiting();
         }
@@ -133,6 +134,15 @@ impl Actor {
                 tidegate_runtime::debug!(pool = self.pool.name(), %endpoint, "probe queue full: waiting for the regular probe");
             }
         }
+    }
+
+    fn publish_snapshot(&self) {
+        let snapshot = self.state.snapshot();
+        let may_lose = snapshot.endpoints.iter().any(EndpointSnapshot::may_lose_clients);
+        self.publish.send_replace(Arc::new(snapshot));
+        self.pool
+            .may_lose_clients
+            .send_if_modified(|held| std::mem::replace(held, may_lose) != may_lose);
     }
 
     fn update_picker(&self) {
@@ -199,7 +209,7 @@ impl Actor {
 
 async fn at(timer: Option<Instant>) {
     match timer {
-        Some(instant) => tokio::time::sleep_until(instant.into()).await,
+        Some(instant) => timers::sleep_until(instant).await,
         None => std::future::pending().await,
     }
 }

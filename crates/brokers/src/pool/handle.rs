@@ -48,6 +48,7 @@ pub struct Pool {
     events: mpsc::Sender<PoolEvent>,
     events_dropped: AtomicU64,
     snapshot: watch::Receiver<Arc<PoolSnapshot>>,
+    pub(super) may_lose_clients: watch::Sender<bool>,
     pub(super) changed: Notify,
     /// Clients that wait for capacity at the endpoint chosen for them.
     pub(super) turns: Turns,
@@ -173,6 +174,7 @@ impl Pool {
             events,
             events_dropped: AtomicU64::new(0),
             snapshot,
+            may_lose_clients: watch::Sender::new(false),
             changed: Notify::new(),
             turns: Turns::default(),
             dual_stack: DualStack::default(),
@@ -336,6 +338,11 @@ impl Pool {
     /// The queue for events of discovery, health, cluster and operators. It holds 1024; senders wait when it is full.
     pub fn events(&self) -> mpsc::Sender<PoolEvent> {
         self.events.clone()
+    }
+
+    /// Whether [`EndpointSnapshot::may_lose_clients`] holds for any endpoint. Unlike the snapshot, it does not change with each latency.
+    pub fn may_lose_clients(&self) -> watch::Receiver<bool> {
+        self.may_lose_clients.subscribe()
     }
 
     /// The published snapshot.

@@ -133,6 +133,11 @@ impl AskedHosts {
         Some(due)
     }
 
+    /// Whether no host is being asked.
+    pub fn is_empty(&self) -> bool {
+        self.next.is_empty()
+    }
+
     /// Whether the host of this endpoint is being asked.
     pub fn contains(&self, place: PoolEndpoint<'_>) -> bool {
         self.next_at(place).is_some()

@@ -109,6 +109,12 @@ impl EndpointSnapshot {
         }
     }
 
+    /// Whether its connections may be closed without an operator, if it stays as it is for long enough.
+    pub fn may_lose_clients(&self) -> bool {
+        self.state == EndpointState::Vanished
+            || self.dead_since.or(self.cut_off_since).or(self.evacuating_since).is_some()
+    }
+
     /// The endpoint's id.
     pub fn id(&self) -> EndpointId {
         self.target.id
