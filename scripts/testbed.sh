@@ -45,27 +45,32 @@ command_acceptance() {
 }
 
 # Measures the cost of a connection, a message and a byte, beside HAProxy, NGINX, a minimal forwarder and Envoy.
-#   testbed.sh bench                       the published rows: 20 minutes. docs/contributors/measuring.md has the method
+#   testbed.sh bench                       the published rows: 30 minutes. docs/contributors/measuring.md has the method
 #   testbed.sh bench --only 'qos1-tls*'    selected rows; --list prints their names, also of those that are not published
-#   testbed.sh bench --quick               one round, as a smoke test
+#   testbed.sh bench --quick               one round, as a smoke test. Set TIDEGATE, or the builds take half an hour
 #   testbed.sh bench --agree ONE OTHER     compares the results in two folders
 #   testbed.sh bench --publish             writes the results into docs/performance.md and README.md, unless they contradict themselves
 # Envoy takes part if it is on the PATH.
-# TIDEGATE is the binary to measure, by default this checkout with the profile that ships (`dist`). TIDEGATE_B is a second binary to compare
-# it with: --contenders tidegate,tidegate-b. Results are stored per row in --out (target/bench). A run replaces only the rows that it
-# measures; table.md and results.json contain all rows.
+# TIDEGATE is the binary to measure, by default the guided build of this checkout, as it ships. TIDEGATE_INSTALLED is what `cargo install`
+# makes, and is built with it. TIDEGATE_B is a second binary to compare it with: --contenders tidegate,tidegate-b. Results are stored per row
+# in --out (target/bench). A run replaces only the rows that it measures; table.md and results.json contain all rows.
 command_bench() {
     # These options measure nothing, so they need no build.
     case " $* " in *" --publish "* | *" --list "* | *" --agree "* | *" --help "*) exec python3 -m testbed.bench.run "$@" ;; esac
     need nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" strace=strace
-    if [ -z "${TIDEGATE:-}" ]; then
-        (cd "$scripts_dir/.." && cargo build --profile dist --locked --quiet --bin tidegate)
-        export TIDEGATE=$target_dir/dist/tidegate
-    fi
     if [ -z "${LOADGEN:-}" ]; then
-        # It contains the floor, which has to be optimised as tidegate is.
+        # It contains the floor, which gets the same optimisations as tidegate, except for the guidance.
         (cd "$scripts_dir/.." && cargo build --profile dist --locked --quiet --example loadgen)
         export LOADGEN=$target_dir/dist/examples/loadgen
+    fi
+    if [ -z "${TIDEGATE:-}" ]; then
+        # shellcheck source=scripts/package/profile-guided.sh
+        . "$scripts_dir/package/profile-guided.sh"
+        obstacle=$(guidance_obstacle)
+        [ -z "$obstacle" ] || { printf 'no profile-guided build: %s\nor set TIDEGATE\n' "$obstacle" >&2 && exit 2; }
+        TIDEGATE=$(cd "$scripts_dir/.." && build_guided)
+        (cd "$scripts_dir/.." && cargo build --release --locked --quiet --bin tidegate)
+        export TIDEGATE TIDEGATE_INSTALLED=$target_dir/release/tidegate
     fi
     # Tens of thousands of short connections leave as many sockets in TIME_WAIT, and the search for a free port would then dominate the cost of
     # a connect. The kernel keeps no more than this many.
@@ -361,6 +366,11 @@ command_split() {
 #   testbed.sh storm --level [--over tls|websocket] [--clients N] [--rounds N]
 command_storm() {
     launch_under_load experiments.storm "$@"
+}
+
+# Exercises a binary that counts its branches, for the guided build. scripts/release.sh runs it.
+command_train() {
+    launch_under_load bench.training "$@"
 }
 
 # describe COMMAND: prints the comment above its function.

@@ -79,6 +79,34 @@ pub(crate) fn connect_with_will(id: &str) -> Vec<u8> {
     packet
 }
 
+/// A CONNECT as fleets send them. The bits of `variant` choose MQTT 5 with properties, a user with a password, a will and a kept session.
+pub(crate) fn mixed_connect(id: &str, variant: u32) -> Vec<u8> {
+    let [is_mqtt_5, has_user, has_will, is_clean] = [1, 2, 4, 8].map(|bit| variant & bit != 0);
+    let flags = u8::from(has_user) * 0xc0 + u8::from(has_will) * 0x0c + u8::from(is_clean) * 2;
+    let mut body = vec![0, 4, b'M', b'Q', b'T', b'T', 4 + u8::from(is_mqtt_5), flags, 0, 60];
+    if is_mqtt_5 {
+        // Session Expiry Interval and Receive Maximum.
+        body.extend([8, 0x11, 0, 0, 0x0e, 0x10, 0x21, 0, 20]);
+    }
+    string(&mut body, id);
+    if has_will {
+        if is_mqtt_5 {
+            // No properties of the will.
+            body.push(0);
+        }
+        string(&mut body, &format!("state/{id}"));
+        string(&mut body, "offline");
+    }
+    if has_user {
+        string(&mut body, &format!("user-{}", variant % 1000));
+        string(&mut body, "a password of some length");
+    }
+    let mut packet = vec![0x10];
+    length(&mut packet, body.len());
+    packet.extend(body);
+    packet
+}
+
 /// A PUBLISH with `payload` bytes. With QoS 1 the packet identifier is 0; [`publish_id_at`] returns its position.
 pub(crate) fn publish(topic: &str, qos1: bool, payload: usize) -> Vec<u8> {
     let mut packet = vec![if qos1 { 0x32 } else { 0x30 }];

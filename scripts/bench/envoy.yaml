@@ -21,7 +21,7 @@ static_resources:
                 cluster: brokers
                 # An idle timer would be set again for each message.
                 idle_timeout: 0s
-                access_log:
+                access_log: &log
                   - name: envoy.access_loggers.stdout
                     typed_config:
                       "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
@@ -43,7 +43,7 @@ static_resources:
               # Sessions resume with stateless tickets, so a session cache would be wasted work.
               disable_stateful_session_resumption: true
               common_tls_context:
-                tls_certificates: [{certificate_chain: {filename: @FOLDER@/p256.crt}, private_key: {filename: @FOLDER@/p256.key}}]
+                tls_certificates: &p256 [{certificate_chain: {filename: @FOLDER@/p256.crt}, private_key: {filename: @FOLDER@/p256.key}}]
     - address: {socket_address: {address: @ADDRESS@, port_value: 8884}}
       tcp_backlog_size: 4096
       per_connection_buffer_limit_bytes: *buffer
@@ -57,9 +57,27 @@ static_resources:
               disable_stateful_session_resumption: true
               common_tls_context:
                 tls_certificates: [{certificate_chain: {filename: @FOLDER@/rsa.crt}, private_key: {filename: @FOLDER@/rsa.key}}]
+    - address: {socket_address: {address: @ADDRESS@, port_value: 8886}}
+      tcp_backlog_size: 4096
+      per_connection_buffer_limit_bytes: *buffer
+      socket_options: *keepalive
+      filter_chains:
+        - filters: *proxy
+          transport_socket:
+            name: envoy.transport_sockets.tls
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext
+              disable_stateful_session_resumption: true
+              require_client_certificate: true
+              common_tls_context:
+                tls_certificates: *p256
+                validation_context: {trusted_ca: {filename: @FOLDER@/p256.crt}}
+@MORE@
   clusters:
     - name: brokers
       connect_timeout: 2s
+      health_checks:
+        - {timeout: 2s, interval: 2s, no_traffic_interval: 2s, healthy_threshold: 1, unhealthy_threshold: 3, tcp_health_check: {}}
       lb_policy: LEAST_REQUEST
       per_connection_buffer_limit_bytes: *buffer
       upstream_connection_options: {tcp_keepalive: {keepalive_time: 60}}

@@ -9,12 +9,14 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 pub(super) fn run(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
-    let up = match args.text("direction", "up") {
-        "up" => true,
-        "down" => false,
+    let prefix = match args.text("direction", "up") {
+        "up" => "up-",
+        "down" => "down-",
+        "firmware" => "firmware-",
         other => anyhow::bail!("direction={other}"),
     };
-    let mut target = bench.target(args, if up { "up-" } else { "down-" })?;
+    let up = prefix == "up-";
+    let mut target = bench.target(args, prefix)?;
     target.is_edge_triggered = false;
     anyhow::ensure!(!target.is_websocket, "brokers pour no frames");
     let count = args.get("connections", 4)?;
@@ -43,10 +45,7 @@ pub(super) fn run(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
             && let Some((window, before)) = &window
         {
             let bytes = total - before;
-            let mut reply = window.end(bytes, json!({"latency_us": neighbours.json()}));
-            let cpu = reply["cpu_seconds"].as_f64().unwrap_or(0.0);
-            reply["cpu_s_per_gb"] = json!(cpu * 1e9 / bytes.max(1) as f64);
-            return Ok(reply);
+            return Ok(window.end(bytes, json!({"latency_us": neighbours.json()})));
         }
         neighbours.turn(&mut bench.buffers, now)?;
         bench.engine.turn(Some(Duration::from_millis(100)))?;

@@ -21,6 +21,10 @@ pub(crate) struct Target {
     pub(crate) is_websocket: bool,
     /// Prefix of the client ids, which selects the behaviour of the brokers.
     pub(crate) prefix: &'static str,
+    /// See [`packet::mixed_connect`].
+    pub(crate) has_mixed_logins: bool,
+    /// The most that a client reads at once.
+    pub(crate) read_bytes: usize,
     /// Sent instead of a CONNECT.
     pub(crate) first_bytes: Option<&'static [u8]>,
     /// Edge-triggered events.
@@ -62,6 +66,8 @@ pub(crate) struct Client {
     stage: Stage,
     number: u32,
     prefix: &'static str,
+    has_mixed_logins: bool,
+    read_bytes: usize,
     first_bytes: Option<&'static [u8]>,
     received: u64,
     /// Data that the socket has not accepted yet, from `sent` on.
@@ -112,6 +118,8 @@ impl Client {
             stage: Stage::Connecting,
             number,
             prefix: target.prefix,
+            has_mixed_logins: target.has_mixed_logins,
+            read_bytes: target.read_bytes,
             first_bytes: target.first_bytes,
             received: 0,
             outbox: Vec::new(),
@@ -177,7 +185,7 @@ impl Client {
                 self.send_request(buffers)?;
                 Ok(false)
             }
-            [0x20, 2, _, 0, ..] => {
+            [0x20, 2 | 3, _, 0, ..] => {
                 self.stage = Stage::Joined;
                 Ok(true)
             }
@@ -217,6 +225,9 @@ impl Client {
             return (first_bytes.to_vec(), Stage::ConnectSent);
         }
         let id = format!("{}{:06}", self.prefix, self.number);
+        if self.has_mixed_logins {
+            return (packet::mixed_connect(&id, self.number), Stage::ConnectSent);
+        }
         (packet::connect(&id, 600), Stage::ConnectSent)
     }
 
@@ -254,7 +265,7 @@ impl Client {
             self.receive(buffers)?;
             return Ok(buffers.plain.len());
         }
-        match rustix::net::recv(&self.fd, &mut buffers.wire[..RECEIVE_BYTES], RecvFlags::TRUNC) {
+        match rustix::net::recv(&self.fd, &mut buffers.wire[..self.read_bytes], RecvFlags::TRUNC) {
             Ok((_, 0)) => anyhow::bail!("closed"),
             Ok((_, length)) => Ok(length),
             Err(Errno::AGAIN) => Ok(0),
@@ -270,7 +281,7 @@ impl Client {
             kept = partial.len();
             buffers.wire[..kept].copy_from_slice(partial);
         }
-        let space = &mut buffers.wire[kept..kept + RECEIVE_BYTES];
+        let space = &mut buffers.wire[kept..kept + self.read_bytes];
         match rustix::net::recv(&self.fd, space, RecvFlags::empty()) {
             Ok((0, _)) => anyhow::bail!("closed"),
             Ok((length, _)) => {

@@ -3,9 +3,10 @@
 //! Both run in one thread: they share a core anyway, and a switch between processes would cost as much as a message. Per message the loop
 //! does one receive and one send on each side, without an allocation.
 //!
-//! The client id selects the behaviour of the broker: `up-` only receives, `down-` sends continuously, `burst-` replies to each PUBLISH
-//! with one of 4 KiB before the PUBACK, `refused-` rejects the client, `beside-` is served first (see [`Engine::step`]), and all others
-//! acknowledge. A connection that starts with a WebSocket upgrade gets one, for proxies that forward frames unopened.
+//! The client id selects the behaviour of the broker: `up-` only receives, `down-` sends continuously, `firmware-` does so in large
+//! packets, `burst-` replies to each PUBLISH with one of 4 KiB before the PUBACK, `refused-` rejects the client, `beside-` is served first
+//! (see [`Engine::step`]), and all others acknowledge. A connection that starts with a WebSocket upgrade gets one, for proxies that forward
+//! frames unopened.
 
 use super::websocket;
 use crate::packet;
@@ -33,6 +34,8 @@ pub(crate) const BURST_BYTES: usize = 4096;
 pub(crate) const TOPIC: &str = "bench/topic";
 /// Payload of a PUBLISH in a bulk transfer.
 pub(crate) const BULK_PAYLOAD: usize = 16 * 1024;
+/// The same for the `firmware-` brokers.
+const FIRMWARE_PAYLOAD: usize = 256 * 1024;
 const BATCH: usize = 1024;
 /// Connections accepted in one go: a message to a `beside-` broker must not wait for thousands.
 const ACCEPTS: usize = 16;
@@ -58,6 +61,7 @@ pub(crate) struct Engine {
     buffer: Box<[u8]>,
     replies: Vec<u8>,
     bulk: Vec<u8>,
+    firmware: Vec<u8>,
     burst: Vec<u8>,
 }
 
@@ -79,7 +83,7 @@ enum Behaviour {
     Burst,
     Refuse,
     Sink,
-    Source,
+    Source { is_firmware: bool },
 }
 
 impl Engine {
@@ -118,6 +122,7 @@ impl Engine {
             buffer: vec![0; RECEIVE_BYTES].into_boxed_slice(),
             replies: Vec::new(),
             bulk: publish.repeat(16),
+            firmware: packet::publish(TOPIC, false, FIRMWARE_PAYLOAD),
             burst: packet::publish(TOPIC, false, BURST_BYTES - overhead),
         })
     }
@@ -233,7 +238,9 @@ impl Engine {
         };
         let is_open = match broker.behaviour {
             Behaviour::Sink => self.sink(index),
-            Behaviour::Source if flags.contains(EventFlags::OUT) => self.send_bulk(index),
+            Behaviour::Source { is_firmware } if flags.contains(EventFlags::OUT) => {
+                self.send_bulk(index, is_firmware)
+            }
             _ => self.read_and_reply(index, flags),
         };
         if !is_open {
@@ -254,11 +261,12 @@ impl Engine {
         }
     }
 
-    fn send_bulk(&mut self, index: usize) -> bool {
+    fn send_bulk(&mut self, index: usize, is_firmware: bool) -> bool {
         let broker = &mut self.brokers[index];
-        match rustix::net::send(&broker.fd, &self.bulk[broker.at..], SendFlags::NOSIGNAL) {
+        let packets = if is_firmware { &self.firmware } else { &self.bulk };
+        match rustix::net::send(&broker.fd, &packets[broker.at..], SendFlags::NOSIGNAL) {
             Ok(sent) => {
-                broker.at = (broker.at + sent) % self.bulk.len();
+                broker.at = (broker.at + sent) % packets.len();
                 true
             }
             Err(error) => error == Errno::AGAIN,
@@ -307,7 +315,7 @@ impl Engine {
                 return epoll::delete(&self.epoll, &broker.fd).is_ok()
                     && epoll::add(&self.priority_epoll, &broker.fd, data, EventFlags::IN).is_ok();
             }
-            Behaviour::Source => EventFlags::IN | EventFlags::OUT,
+            Behaviour::Source { .. } => EventFlags::IN | EventFlags::OUT,
             _ => EventFlags::IN,
         };
         epoll::modify(&self.epoll, &broker.fd, data, flags).is_ok()
@@ -381,7 +389,9 @@ fn handle_packets<'a>(
                 broker.behaviour = if id.starts_with(b"up-") {
                     Behaviour::Sink
                 } else if id.starts_with(b"down-") {
-                    Behaviour::Source
+                    Behaviour::Source { is_firmware: false }
+                } else if id.starts_with(b"firmware-") {
+                    Behaviour::Source { is_firmware: true }
                 } else if id.starts_with(b"beside-") {
                     Behaviour::Beside
                 } else if id.starts_with(b"burst-") {
@@ -391,7 +401,7 @@ fn handle_packets<'a>(
                 };
                 *is_changed = matches!(
                     broker.behaviour,
-                    Behaviour::Beside | Behaviour::Sink | Behaviour::Source
+                    Behaviour::Beside | Behaviour::Sink | Behaviour::Source { .. }
                 );
             }
             3 => {

@@ -3,7 +3,8 @@
 //! | command | does | reply, one line of JSON |
 //! |---|---|---|
 //! | `qos1 ...` | PUBLISH and PUBACK on many connections; `rate=0`: closed loop, otherwise messages per second | per message |
-//! | `bulk direction=up ...` | continuous QoS 0 messages, `up` or `down`, with an occasional QoS 1 message | per byte |
+//! | `bulk direction=up ...` | continuous QoS 0 messages, `up`, `down` or `firmware` (down, and large), with an occasional QoS 1 message | per byte |
+//! | `downloads ...` | large messages to clients that read `rate` bytes per second on average | per byte |
 //! | `connects ...` | connect, CONNECT, CONNACK, close; at `rate`, or with QoS 1 messages at `beside=ADDRESS:PORT` | per connection |
 //! | `storm ... tickets=ADDRESS:PORT` | `connections` clients at once, which stay; half of them resume a session from there | per connection |
 //! | `impatient ...` | the same with retries after `patience=SECONDS` or `mixed`; `flood`: mute hellos a second, from `lead` s before | per client that got in |
@@ -14,13 +15,15 @@
 //! | `close` | closes them | |
 //!
 //! Arguments are `name=value`: `target=ADDRESS:PORT`, `tls=off|full|hybrid|resumed`, `transport=tcp|ws`, `pids=1,2` (measure their CPU
-//! time), `connections`, `payload`, `rate`, `seconds`, `warmup`, and `identity=FILE` (client certificate and key). The reply to an
-//! invalid line or a failed load is `{"error": ...}`. Reading order: `engine`, `client`, then the loads.
+//! time), `connections`, `payload`, `rate`, `seconds`, `warmup`, `read` (the most bytes that a client reads at once), `logins=bare|mixed`,
+//! and `identity=FILE` (client certificate and key). The reply to an invalid line or a failed load is `{"error": ...}`. Reading order:
+//! `engine`, `client`, then the loads.
 
 mod bulk;
 mod client;
 mod connects;
 mod cpu;
+mod downloads;
 mod engine;
 mod flood;
 mod histogram;
@@ -34,7 +37,7 @@ mod tls;
 mod websocket;
 
 use client::{Buffers, Client, Target};
-use engine::Engine;
+use engine::{Engine, RECEIVE_BYTES};
 use rustls::ClientConfig;
 use serde_json::{Value, json};
 use std::collections::HashMap;
@@ -114,6 +117,7 @@ impl Bench {
             "bulk" => bulk::run(self, &args),
             "connects" if args.0.contains_key("rate") => connects::paced(self, &args),
             "connects" => connects::run(self, &args),
+            "downloads" => downloads::run(self, &args),
             "storm" => storm::run(self, &args),
             "impatient" => impatient::run(self, &args),
             "refused" => refused::run(self, &args),
@@ -146,6 +150,12 @@ impl Bench {
                 other => anyhow::bail!("transport={other}"),
             },
             prefix,
+            has_mixed_logins: match args.text("logins", "bare") {
+                "bare" => false,
+                "mixed" => true,
+                other => anyhow::bail!("logins={other}"),
+            },
+            read_bytes: args.get("read", RECEIVE_BYTES)?.min(RECEIVE_BYTES),
             first_bytes: None,
             is_edge_triggered: true,
         })

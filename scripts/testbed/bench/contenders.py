@@ -24,8 +24,8 @@ CORES = sorted(os.sched_getaffinity(0))
 LOAD_CORE, CONTENDER_CORE = CORES[0], CORES[-1]
 # For two workers. On a machine with two cores, they have to share one with the load.
 TWO_CORES = tuple(CORES[-2:])
-# Listener ports. All but the first three are opened only for the rows that need them (`Row.listeners`).
-PORTS = {"plain": 1883, "p256": 8883, "rsa": 8884, "many": 8885, "mutual": 8886, "sealed": 8887, "ws": 8083, "wss": 8084}
+# Listener ports. All but the first four are opened only for the rows that need them (`Row.listeners`).
+PORTS = {"plain": 1883, "p256": 8883, "rsa": 8884, "mutual": 8886, "many": 8885, "sealed": 8887, "ws": 8083, "wss": 8084}
 PORTS |= {"denied": 1884, "ruled": 1885, "passed": 1886, "limited": 1887, "admitted": 8888, "costly": 8889, "tuned": 8890}
 BROKERS = ("127.0.20.1:1883", "127.0.20.2:1883", "127.0.20.3:1883")
 SEALED_BROKERS = tuple(broker.replace(":1883", ":8883") for broker in BROKERS)
@@ -108,6 +108,13 @@ class Contender:
         lines = [line for pid in self.pids() for line in Path(f"/proc/{pid}/status").read_text().splitlines()]
         return sum(int(line.split()[1]) * 1024 for line in lines if line.startswith("VmHWM:"))
 
+    def activity(self) -> tuple[float, int]:
+        """Returns the CPU seconds of the serving processes so far, and how often their threads have gone to sleep."""
+        tasks = [Path(f"/proc/{thread}") for thread in self.threads()]
+        nanoseconds = sum(int((task / "schedstat").read_text().split()[0]) for task in tasks)
+        lines = [line for task in tasks for line in (task / "status").read_text().splitlines()]
+        return nanoseconds / 1e9, sum(int(line.split()[1]) for line in lines if line.startswith("voluntary_ctxt_switches:"))
+
     def stop(self) -> None:
         self.process.kill()
 
@@ -158,7 +165,8 @@ class Envoy(Contender):
     def __init__(self, setup: Setup) -> None:
         sockets = [{"address": host, "port_value": int(port)} for host, port in (broker.split(":") for broker in BROKERS)]
         endpoints = json.dumps([{"endpoint": {"address": {"socket_address": address}}} for address in sockets])
-        config = setup.write("yaml", setup.fill("envoy.yaml", SERVERS=endpoints))
+        more = setup.fill(f"{setup.listeners}/envoy.yaml") if setup.listeners else ""
+        config = setup.write("yaml", setup.fill("envoy.yaml", SERVERS=endpoints, MORE=more))
         options = ("--concurrency", str(setup.workers), "--disable-hot-restart", "--log-level", "error")
         super().__init__(setup, setup.program, "--config-path", config, *options)
 
@@ -194,13 +202,10 @@ class Tidegate(Contender):
         wait_for("tidegate sees all members", lambda: self.api("status")["members"] == len(self.setup.tier))
 
     def stop(self) -> None:
-        if "LLVM_PROFILE_FILE" not in os.environ:
-            return super().stop()
-
-        # A binary that counts for a profile-guided build only writes its counts when it exits. The second signal skips the drain.
-        self.process.send_signal(signal.SIGINT)
-        self.process.send_signal(signal.SIGTERM)
-        return wait_for("tidegate ends", lambda: self.process.exit_code is not None)
+        if "LLVM_PROFILE_FILE" in os.environ:
+            end_in_order(self.process)
+        else:
+            super().stop()
 
     def api(self, resource: str) -> Json:
         return asyncio.run(self.instance.get(resource))
@@ -245,6 +250,8 @@ KINDS = {
     # The same binary again. If the method is sound, it equals tidegate.
     "control": Kind(Tidegate, "TIDEGATE"),
     "tidegate-b": Kind(Tidegate, "TIDEGATE_B"),
+    # The binary that `cargo install` makes.
+    "installed": Kind(Tidegate, "TIDEGATE_INSTALLED"),
     "floor": Kind(Floor, "LOADGEN"),
     "haproxy": Kind(Haproxy, "haproxy"),
     "nginx": Kind(Nginx, "nginx"),
@@ -257,6 +264,13 @@ KINDS = {
 }
 # A run is complete without these.
 OPTIONAL = ("tidegate-b", "envoy")
+
+
+def end_in_order(tidegate: Process) -> None:
+    """A binary that counts for a profile-guided build only writes its counts when it exits. The second signal skips the drain."""
+    tidegate.send_signal(signal.SIGINT)
+    tidegate.send_signal(signal.SIGTERM)
+    wait_for("tidegate ends", lambda: tidegate.exit_code is not None)
 
 
 def wait_for(what: str, condition: Callable[[], bool]) -> None:

@@ -26,6 +26,7 @@ ORDERS = (
     (("connect-plain", "cpu_us"), ("connect-tls-resumed", "cpu_us")),
     (("connect-tls-resumed", "cpu_us"), ("connect-tls-p256", "cpu_us")),
     (("connect-tls-p256", "cpu_us"), ("connect-tls-rsa", "cpu_us")),
+    (("connect-tls-p256", "cpu_us"), ("connect-tls-mutual", "cpu_us")),
     (("idle-plain", "bytes"), ("idle-tls", "bytes")),
     (("idle-plain", "bytes_with_kernel"), ("idle-tls", "bytes_with_kernel")),
     (("idle-plain", "bytes"), ("idle-plain", "bytes_with_kernel")),

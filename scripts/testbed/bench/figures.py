@@ -43,12 +43,19 @@ class Target:
 LINES = (
     Line("CPU time of a message, plain", "qos1-plain", "cpu_us", "µs", "CPU time of a message without TLS"),
     Line("CPU time of a message, TLS with X25519", "qos1-tls", "cpu_us", "µs", "CPU time of a message with TLS"),
+    Line("CPU time of a message, WebSocket over TLS", "qos1-wss", "cpu_us", "µs"),
     Line("CPU time of a connect, plain", "connect-plain", "cpu_us", "µs", "CPU time of a new connection without TLS"),
     Line("CPU time of a connect, plain, at 200 a second", "connect-plain-paced", "cpu_us", "µs"),
     Line("CPU time of a connect, TLS with X25519, P-256 key", "connect-tls-p256", "cpu_us", "µs", "CPU time of a new connection with TLS"),
     Line("the same, resumed", "connect-tls-resumed", "cpu_us", "µs"),
     Line("the same, RSA-2048 key", "connect-tls-rsa", "cpu_us", "µs"),
+    Line("the same, P-256 key and a client certificate", "connect-tls-mutual", "cpu_us", "µs"),
     Line("CPU time of a GB to clients, TLS with X25519", "bulk-tls-down", "cpu_s_per_gb", "s"),
+    Line("the same, in large packets", "bulk-tls-large", "cpu_s_per_gb", "s"),
+    Line("the same, to slow receivers", "bulk-tls-slow", "cpu_s_per_gb", "s"),
+    Line("time of a download over 200 ms, TLS", "distant-tls", "seconds", "s"),
+    Line("CPU time of an idle instance in a second", "at-rest", "cpu_us", "µs"),
+    Line("its wake-ups", "at-rest", "wakeups", ""),
     Line("p99 of messages, TLS with X25519", "qos1-tls-paced", "p99_us", "µs"),
     Line("slowest message beside a storm of TLS with X25519", "storm", "max_us", "µs"),
     Line("idle connection, plain, without the kernel", "idle-plain", "bytes", "B"),
@@ -85,6 +92,10 @@ CHANGES = (
     _two_workers("CPU time of a TLS message with X25519", "workers-qos1"),
     _two_workers("CPU time of a TLS connect with X25519", "workers-connect"),
     {"tidegate": _PAGES},
+    *(
+        {"tidegate": between(f"CPU time of {what}, `cargo install` / release", row, "installed", "tidegate")}
+        for what, row in (("a TLS message", "qos1-tls"), ("a plain connect", "connect-plain"), ("a TLS connect", "connect-tls-p256"))
+    ),
 )
 CONTROLS = tuple(between(f"{row.title}: control", row.name, "control", "tidegate") for row in ROWS.values() if "control" in row.contenders)
 
@@ -100,7 +111,7 @@ def _at_most(most: float, comparison: Comparison) -> Target:
     return Target(comparison.title, comparison.above, comparison.below, most)
 
 
-def _calls(title: str, row: str, figure: str, most: float) -> Target:
+def _figure(title: str, row: str, figure: str, most: float) -> Target:
     return Target(title, Series(row, "tidegate", figure), None, most)
 
 
@@ -109,17 +120,19 @@ TARGETS = (
         _at_most(1.10, between(f"{ROWS[row].title} / floor", row, "tidegate", "floor"))
         for row in ("qos1-tls", "connect-tls-p256", "connect-tls-resumed", "bulk-tls-down")
     ),
-    _at_most(1.10, between("new connection, plain / NGINX", "connect-plain", "tidegate", "nginx")),
-    _at_most(1.35, between("new connection, plain, 200/s / NGINX", "connect-plain-paced", "tidegate", "nginx")),
-    *(_at_most(1.10, line["tidegate"]) for line in CHANGES),
-    _calls("recv per message, plain", "syscalls-plain", "receive", 2.02),
-    _calls("send per message, plain", "syscalls-plain", "send", 2.02),
-    _calls("other calls per message, plain", "syscalls-plain", "rest", 0.05),
-    _calls("recv per message, TLS", "syscalls-tls", "receive", 2.02),
-    _calls("send per message, TLS", "syscalls-tls", "send", 2.02),
-    _calls("other calls per message, TLS", "syscalls-tls", "rest", 0.05),
+    *(_at_most(1.00, between(f"{ROWS[row].title} / Envoy", row, "tidegate", "envoy")) for row in ("bulk-tls-down", "bulk-tls-large")),
+    _at_most(1.00, between("new connection, plain / NGINX", "connect-plain", "tidegate", "nginx")),
+    _at_most(1.10, between("new connection, plain, 200/s / NGINX", "connect-plain-paced", "tidegate", "nginx")),
+    *(_at_most(1.10, line["tidegate"]) for line in CHANGES if line["tidegate"].above.contender != "installed"),
+    _figure("wake-ups of an idle instance in a second", "at-rest", "wakeups", 20),
+    _figure("recv per message, plain", "syscalls-plain", "receive", 2.02),
+    _figure("send per message, plain", "syscalls-plain", "send", 2.02),
+    _figure("other calls per message, plain", "syscalls-plain", "rest", 0.05),
+    _figure("recv per message, TLS", "syscalls-tls", "receive", 2.02),
+    _figure("send per message, TLS", "syscalls-tls", "send", 2.02),
+    _figure("other calls per message, TLS", "syscalls-tls", "rest", 0.05),
     # ClientHello; Finished and CONNECT; CONNACK; the client's DISCONNECT; the broker's close.
-    _calls("recv per TLS connect", "syscalls-connect-tls", "receive", 5.25),
+    _figure("recv per TLS connect", "syscalls-connect-tls", "receive", 5.25),
     # ServerHello to Finished; CONNECT; ticket and CONNACK; close_notify.
-    _calls("send per TLS connect", "syscalls-connect-tls", "sendto", 4.15),
+    _figure("send per TLS connect", "syscalls-connect-tls", "sendto", 4.15),
 )

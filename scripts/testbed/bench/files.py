@@ -1,6 +1,5 @@
 """The files that contenders read: certificates, keys, a deny list, and configurations from the templates in scripts/bench."""
 
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -21,9 +20,12 @@ def fill(template: str, **values: object) -> str:
 
 
 def make_secrets(folder: Path) -> None:
-    """Creates a P-256 and an RSA certificate, and a gossip key."""
+    """Creates a P-256 and an RSA certificate, one for devices and brokers that the first has signed, and a gossip key."""
     _make_certificate(folder, "p256", "ec", "-pkeyopt", "ec_paramgen_curve:P-256")
     _make_certificate(folder, "rsa", "rsa:2048")
+    generate = ["openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", folder / "device.key"]
+    subprocess.run(generate, check=True, capture_output=True)
+    _sign(folder, "bench.example", folder / "device.pem")
     keys = folder / "gossip.keys"
     keys.write_text(GOSSIP_KEY + "\n")
     keys.chmod(0o600)
@@ -50,19 +52,20 @@ def make_denied(folder: Path) -> None:
     (folder / "denied.cidr").write_text("\n".join(["127.0.0.0/8", *ranges]) + "\n")
 
 
-def make_edge_secrets(folder: Path) -> None:
-    """Creates signed certificates: one directory with many names that all contenders can read, and one for devices and brokers."""
+def make_many_certificates(folder: Path) -> None:
+    """Creates a directory with signed certificates for many names, which all contenders can read."""
     many = folder / "many"
     if many.exists():
         return
     many.mkdir()
-    key = folder / "device.key"
-    subprocess.run(["openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", key], check=True, capture_output=True)
-    sign = ["openssl", "req", "-x509", "-CA", folder / "p256.crt", "-CAkey", folder / "p256.key", "-key", key, "-days", "30"]
-    sign += ["-addext", "basicConstraints=CA:FALSE"]
     for name in ["bench.example", *(f"site-{number}.example" for number in range(1, MANY))]:
-        names = ["-subj", f"/CN={name}", "-addext", f"subjectAltName=DNS:{name}", "-out", many / f"{name}.pem"]
-        subprocess.run([*sign, *names], check=True, capture_output=True)
-        with open(many / f"{name}.pem", "a", encoding="utf-8") as file:
-            file.write(key.read_text())
-    shutil.copy(many / "bench.example.pem", folder / "device.pem")
+        _sign(folder, name, many / f"{name}.pem")
+
+
+def _sign(folder: Path, name: str, path: Path) -> None:
+    """Writes a certificate for the devices' key, and that key."""
+    key = folder / "device.key"
+    command = ["openssl", "req", "-x509", "-CA", folder / "p256.crt", "-CAkey", folder / "p256.key", "-key", key, "-days", "30"]
+    command += ["-addext", "basicConstraints=CA:FALSE", "-subj", f"/CN={name}", "-addext", f"subjectAltName=DNS:{name}", "-out", path]
+    subprocess.run(command, check=True, capture_output=True)
+    path.write_text(path.read_text() + key.read_text())

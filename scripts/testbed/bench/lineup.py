@@ -7,7 +7,7 @@ from pathlib import Path
 
 from ..loadgen import Load
 from .contenders import BROKERS, KINDS, LOAD_CORE, Contender, SealedBrokers, Setup, Tidegate
-from .files import make_costly_certificate, make_edge_secrets
+from .files import make_costly_certificate, make_many_certificates
 
 MEMBERS_MIN = 3
 LONE_ADDRESS = "127.0.11.1"
@@ -35,7 +35,7 @@ class Lineup:
         if any(entry.listeners == "impatient" for entry in entries):
             make_costly_certificate(folder)
         if any(entry.listeners == "edge" for entry in entries):
-            make_edge_secrets(folder)
+            make_many_certificates(folder)
             # First, because after one failed connect NGINX treats a broker as down for ten seconds.
             self._own(SealedBrokers(folder)).wait()
 

@@ -15,9 +15,12 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from .. import mqtt
+from ..distance.link import Link
 from ..instance import Json
-from ..process import Process, SetupError
-from .contenders import CONTENDER_CORE, Contender, Haproxy, Tidegate, wait_for
+from ..process import SETUP_TIMEOUT_S, Process, SetupError
+from ..stream import TLS_CONTEXT
+from .contenders import CONTENDER_CORE, PORTS, Contender, Haproxy, Tidegate, wait_for
 from .lineup import Lineup
 from .pages import Pages
 
@@ -34,6 +37,15 @@ PATIENCE_S = 10
 SENDERS = 200
 # With so many sockets, a virtual machine stood still for 50 ms every three seconds, behind any proxy. The median of three leaves that out.
 WINDOWS = 3
+# A client with OpenSSL reads one TLS record at a time.
+RECORD_BYTES = 16 * 1024
+SLOW_RECEIVERS = 50
+SLOW_BYTES_PER_S = 2_000_000
+# Linux's largest send buffer limits the rate on this link, and not its bandwidth. Slow start takes about half of the time.
+DISTANT_ROUND_TRIP_S = 0.2
+DISTANT_BYTES_PER_S = 25e6
+DISTANT_BYTES = 20_000_000
+RESTING_CLIENTS = 100
 
 
 @dataclasses.dataclass(frozen=True)
@@ -72,16 +84,56 @@ def messages(turn: Slice, listener: str, payload: int = 256, connections: int = 
     return _cpu(answer) | _latency(answer["latency_us"])
 
 
-def bulk(turn: Slice, listener: str, direction: str) -> Figures:
-    answer = turn.request("bulk", listener, direction=direction, connections=4)
+def bulk(turn: Slice, listener: str, direction: str, connections: int = 4, **more: int) -> Figures:
+    answer = turn.request("bulk", listener, direction=direction, connections=connections, **more)
     # The latency is that of a small message on another connection.
-    return _cpu(answer) | {"cpu_s_per_gb": answer["cpu_s_per_gb"]} | _latency(answer["latency_us"])
+    return _per_gb(answer) | _latency(answer["latency_us"])
 
 
-def connects(turn: Slice, listener: str, tls: str = "", at_once: int = 16) -> Figures:
+def downloads(turn: Slice) -> Figures:
+    """Measures a bulk transfer to slow receivers. The warm-up lets the kernel's buffers fill, which hold megabytes behind other proxies."""
+    answer = turn.request("downloads", "p256", connections=SLOW_RECEIVERS, rate=SLOW_BYTES_PER_S, read=RECORD_BYTES, warmup=2)
+    if answer["rate"] < 0.9 * SLOW_RECEIVERS * SLOW_BYTES_PER_S:
+        raise SetupError(f"the clients got only {answer['rate'] / 1e6:.0f} MB a second")
+    return _per_gb(answer)
+
+
+def distant_download(turn: Slice) -> Figures:
+    """Measures the time from a client's first packet to the end of its download, over a link with a long round trip."""
+    link = Link(0, DISTANT_ROUND_TRIP_S, DISTANT_BYTES_PER_S, turn.contender.setup.folder)
+    try:
+        asyncio.run(link.ready())
+        asyncio.run(link.route_to_loopback(turn.contender.address))
+        with TLS_CONTEXT.wrap_socket(link.far_socket()) as client:
+            client.settimeout(SETUP_TIMEOUT_S)
+            began = time.monotonic()
+            client.connect((turn.contender.address, PORTS["p256"]))
+            client.sendall(mqtt.connect(mqtt.Connect("firmware-distant")))
+            left = DISTANT_BYTES
+            while left > 0:
+                if not (received := client.recv(RECORD_BYTES)):
+                    raise SetupError(f"closed with {left} bytes left")
+                left -= len(received)
+            return {"seconds": time.monotonic() - began}
+    finally:
+        link.process.kill()
+
+
+def at_rest(turn: Slice) -> Figures:
+    """Measures a second of a contender whose clients send nothing. It probes its brokers, and tidegate gossips with two other members."""
+    with turn.crowd("p256", RESTING_CLIENTS):
+        # What follows a start and a connect is over by then.
+        time.sleep(2)
+        cpu_before_s, sleeps_before = turn.contender.activity()
+        time.sleep(turn.seconds)
+        cpu_s, sleeps = turn.contender.activity()
+    return {"cpu_us": 1e6 * (cpu_s - cpu_before_s) / turn.seconds, "wakeups": (sleeps - sleeps_before) / turn.seconds}
+
+
+def connects(turn: Slice, listener: str, tls: str = "", at_once: int = 16, **more: str) -> Figures:
     """Handshakes that are under way at either end of the slice blur the count, so `at_once` has to be small beside it."""
     identity = {"identity": turn.contender.setup.folder / "device.pem"} if listener == "mutual" else {}
-    answer = turn.request("connects", listener, tls, connections=at_once, **identity)
+    answer = turn.request("connects", listener, tls, connections=at_once, **identity, **more)
     expected = answer["units"] if tls == "resumed" else 0
     if abs(answer["resumed"] - expected) > answer["units"] * 0.01:
         raise SetupError(f"{answer['resumed']} of {answer['units']} handshakes were resumed")
@@ -248,6 +300,11 @@ def _cpu(answer: Json) -> Figures:
     if not answer["units"]:
         raise SetupError("nothing came through")
     return {"cpu_us": answer["cpu_us_per_unit"]} | {name: answer[name] for name in ("rate", "cpu_share", "load_cpu_share")}
+
+
+def _per_gb(answer: Json) -> Figures:
+    """The unit of the answer is a byte."""
+    return _cpu(answer) | {"cpu_s_per_gb": 1000 * answer["cpu_us_per_unit"]}
 
 
 def _latency(percentiles: Json) -> Figures:

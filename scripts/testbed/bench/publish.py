@@ -43,7 +43,11 @@ def _others(results: Results) -> list[str]:
 def _figures(results: Results) -> str:
     def cells(line: Line) -> list[str]:
         own = line.of("tidegate")
-        return [line.title, f"{number(results.typical(own))} {line.unit}", *(judged(results.ratio(own, line.of(name))) for name in others)]
+        return [
+            line.title,
+            f"{number(results.typical(own))} {line.unit}".rstrip(),
+            *(judged(results.ratio(own, line.of(name))) for name in others),
+        ]
 
     others = _others(results)
     return table(["one worker", "tidegate", *(f"/ {OTHERS[name]}" for name in others)], map(cells, LINES))

@@ -20,6 +20,7 @@ CLASSIC = (*TIDEGATES, *TUNABLE)
 PROXIES = (*CLASSIC, "envoy")
 WITH_FLOOR = (*PROXIES, "floor")
 WITH_CONTROL = (*WITH_FLOOR, "control")
+WITH_INSTALLED = (*WITH_CONTROL, "installed")
 WORKERS = ("tidegate-1", "tidegate-2", "haproxy-1", "haproxy-2")
 
 # How much of a core the contender and the load had. If neither is near 1, they shared their cores with something else.
@@ -27,6 +28,9 @@ BUSY = ("cpu_share", "load_cpu_share")
 # The figures of a row.
 CPU = ("cpu_us", "rate", *BUSY)
 PER_GB = ("cpu_s_per_gb", "p50_us", "p99_us", *BUSY)
+DOWNLOADS = ("cpu_s_per_gb", "rate", *BUSY)
+DURATION = ("seconds",)
+REST = ("cpu_us", "wakeups")
 LATENCY = ("p99_us", "p50_us", "cpu_us", *BUSY)
 STORM = ("max_us", "p50_us", "all_s", "failed", *BUSY)
 PAGES = ("p99_us", "unwatched_p99_us", "p50_us", "unwatched_p50_us", "answer_ms", *BUSY)
@@ -46,8 +50,11 @@ class Group:
     rounds: int = 0
 
 
-# Together 20 minutes.
-CPU_TIME = Group("CPU time", 420)
+# Together 30 minutes.
+CPU_TIME = Group("CPU time", 660)
+SLOW_RECEIVERS = Group("slow receivers", 130)
+DISTANCE = Group("distance", 80, rounds=3)
+RESTING = Group("idle tier", 150, rounds=3)
 WAITING = Group("latency", 120)
 MEMORY = Group("memory", 80, rounds=3)
 LOOKING = Group("status pages", 130)
@@ -96,15 +103,23 @@ def _impatient(
 
 
 def _published() -> list[Row]:
+    # With reads this small, the clients are the bottleneck, and the sockets towards them are mostly full.
+    large = _load(loads.bulk, "p256", "firmware", connections=8, read=4096)
     return [
         Row("qos1-plain", "message, plain", _messages("plain"), WITH_FLOOR, CPU, CPU_TIME),
-        Row("qos1-tls", "message, TLS", _messages("p256"), WITH_CONTROL, CPU, CPU_TIME),
-        Row("connect-plain", "new connection, plain", _connects("plain", at_once=32), WITH_FLOOR, CPU, CPU_TIME),
+        Row("qos1-tls", "message, TLS", _messages("p256"), WITH_INSTALLED, CPU, CPU_TIME),
+        Row("qos1-wss", "message, WebSocket over TLS", _messages("wss"), PROXIES, CPU, CPU_TIME, listeners="websocket"),
+        Row("connect-plain", "new connection, plain", _connects("plain", at_once=32), (*WITH_FLOOR, "installed"), CPU, CPU_TIME),
         Row("connect-plain-paced", "new connection, plain, 200/s", _load(loads.paced_connects, 200), CLASSIC, CPU, CPU_TIME, 0.5),
-        Row("connect-tls-p256", "new connection, TLS, P-256", _connects("p256"), WITH_CONTROL, CPU, CPU_TIME),
+        Row("connect-tls-p256", "new connection, TLS, P-256", _connects("p256"), WITH_INSTALLED, CPU, CPU_TIME),
         Row("connect-tls-resumed", "new connection, TLS, resumed", _connects("p256", "resumed"), WITH_FLOOR, CPU, CPU_TIME),
         Row("connect-tls-rsa", "new connection, TLS, RSA-2048", _connects("rsa", at_once=4), PROXIES, CPU, CPU_TIME),
+        Row("connect-tls-mutual", "new connection, TLS, client certificate", _connects("mutual", at_once=8), PROXIES, CPU, CPU_TIME),
         Row("bulk-tls-down", "bulk to clients, TLS", _load(loads.bulk, "p256", "down"), WITH_CONTROL, PER_GB, CPU_TIME, 0.25, BULK_BUFFERS),
+        Row("bulk-tls-large", "bulk to clients, TLS, packets of 256 KiB", large, WITH_FLOOR, PER_GB, CPU_TIME, 0.25, BULK_BUFFERS),
+        Row("bulk-tls-slow", "bulk to slow receivers, TLS", loads.downloads, PROXIES, DOWNLOADS, SLOW_RECEIVERS, 1.5, BULK_BUFFERS),
+        Row("distant-tls", "download over 200 ms, TLS", loads.distant_download, PROXIES, DURATION, DISTANCE, 2, BULK_BUFFERS),
+        Row("at-rest", "a second of an idle instance", loads.at_rest, (*TIDEGATES, "haproxy", "envoy"), REST, RESTING, 10),
         Row("qos1-tls-paced", "message, TLS, 10k/s", _messages("p256", rate=PACED), PROXIES, LATENCY, WAITING, 0.5),
         Row("storm", "message beside a reconnect storm", _load(loads.storm, "p256"), PROXIES, STORM, WAITING),
         Row("idle-plain", "idle connection, plain", _load(loads.idle, "plain"), PROXIES, BYTES, MEMORY, 0.25, IDLE_BUFFERS),
@@ -136,6 +151,7 @@ def _for_developers() -> list[Row]:
         Row("qos1-plain-paced", "message, plain, 10k/s", _messages("plain", rate=PACED), WITH_FLOOR, LATENCY, seconds=0.5),
         Row("qos1-limited", "message, plain, mqtt.limits", _messages("limited"), TIDEGATES, listeners="refused"),
         Row("qos1-sealed", "message, TLS, TLS to brokers", _messages("sealed"), CLASSIC, listeners="edge"),
+        Row("qos1-ws", "message, WebSocket", _messages("ws"), CLASSIC, listeners="websocket"),
         Row("connect-tls-hybrid", "new connection, TLS, X25519MLKEM768", _connects("p256", "hybrid"), TIDEGATES),
         Row("beside-handshakes", "message beside 400 clients with RSA handshakes", loads.beside_handshakes, PROXIES, LATENCY, seconds=2),
         Row("storm-admitted", "message beside a storm, admission of 2000 a second", admitted, TIDEGATES, STORM, listeners="storm"),
@@ -143,7 +159,7 @@ def _for_developers() -> list[Row]:
     for kind, listener, direction in (("plain", "plain", "up"), ("plain", "plain", "down"), ("tls", "p256", "up")):
         load = _load(loads.bulk, listener, direction)
         rows.append(Row(f"bulk-{kind}-{direction}", f"bulk {direction}, {kind}", load, WITH_FLOOR, PER_GB, buffers=BULK_BUFFERS))
-    for listener, title in (("many", "one of 200 certificates"), ("mutual", "client certificate"), ("sealed", "TLS to brokers")):
+    for listener, title in (("many", "one of 200 certificates"), ("sealed", "TLS to brokers")):
         rows.append(
             Row(f"connect-tls-{listener}", f"new connection, TLS, {title}", _connects(listener), CLASSIC, seconds=1, listeners="edge")
         )
@@ -171,7 +187,6 @@ def _for_developers() -> list[Row]:
     for name, word in (("ws", "WebSocket"), ("wss", "WebSocket over TLS")):
         row = partial(Row, contenders=CLASSIC, listeners="websocket")
         rows += [
-            row(f"qos1-{name}", f"message, {word}", _messages(name)),
             row(f"connect-{name}", f"new connection, {word}", _connects(name)),
             row(f"idle-{name}", f"idle connection, {word}", _load(loads.idle, name), figures=BYTES, buffers=IDLE_BUFFERS),
         ]

@@ -19,7 +19,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from ..process import SETUP_TIMEOUT_S, Process, SetupError, until
+from ..process import SETUP_TIMEOUT_S, Process, SetupError, run, until
 
 # Python has os.unshare and os.setns only from 3.12 on.
 CLONE_NEWNET = 0x40000000
@@ -39,13 +39,22 @@ class Link:
 
     def __init__(self, number: int, round_trip_s: float, bytes_per_second: float, folder: Path) -> None:
         self.near, self.far = f"10.71.{number}.1", f"10.71.{number}.2"
-        arguments = [f"link{number}", self.near, self.far, str(round_trip_s / 2), str(bytes_per_second)]
+        self._device = f"link{number}"
+        arguments = [self._device, self.near, self.far, str(round_trip_s / 2), str(bytes_per_second)]
         self.process = Process(folder / f"link-{number}.log", sys.executable, "-u", "-m", __name__, *arguments)
 
     async def ready(self) -> None:
         await until(lambda: READY in self.process.output() or self.process.exit_code is not None, SETUP_TIMEOUT_S)
         if READY not in self.process.output():
             raise SetupError(f"no link: {self.process.output()}")
+
+    async def route_to_loopback(self, address: str) -> None:
+        """Lets the far end reach an address on the loopback of this namespace."""
+        beyond = ("nsenter", f"--net=/proc/{self.process.pid}/ns/net")
+        allow = ("sysctl", "--write", f"net.ipv4.conf.{self._device}.route_localnet=1")
+        await run(*allow)
+        await run(*beyond, *allow)
+        await run(*beyond, "ip", "route", "add", address, "via", self.near)
 
     def far_socket(self) -> socket.socket:
         """Returns a TCP socket beyond the link. A socket stays in the namespace of the thread that has made it."""

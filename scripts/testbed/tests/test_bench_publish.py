@@ -23,6 +23,7 @@ COSTS = {
     "connect-tls-resumed": 400,
     "connect-tls-p256": 500,
     "connect-tls-rsa": 1600,
+    "connect-tls-mutual": 700,
 }
 COSTS |= {"idle-plain": 700, "idle-tls": 4400}
 FACTORS = {"floor": 0.95, "haproxy": 2, "envoy": 1.4}
@@ -95,7 +96,7 @@ def test_stored_results_fill_both_pages(repository: Path) -> None:
     publish(Results.load(repository), repository)
     assert re.search(r"\| CPU time of a message without TLS \| 0\.\d\d \| equal \| 0\.\d\d \|", readme.read_text())
     assert re.search(r"\| clients that are in after 60 s( \| \d+ %){5} \|", page.read_text())
-    assert "CPU time 20 (capped), latency 20 (capped), memory 3," in page.read_text()
+    assert "CPU time 20 (capped), slow receivers 20 (capped), distance 3, idle tier 3, latency 20 (capped), memory 3," in page.read_text()
     once = page.read_text()
     publish(generated(), repository)
     assert page.read_text() == once
