@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Builds all files of a release: ./scripts/release.sh [--arm64 | --guided] [--binary FILE] [--out FOLDER]
+# Builds all files of a release: ./scripts/release.sh [--guided | --unguided] [--arm64] [--binary FILE] [--out FOLDER]
 #
 # These are a tarball with a static binary, the Debian package, the image, the Helm chart, a bill of materials and checksums. The
 # version comes from Cargo.toml. --binary uses an existing binary; if it is not static, it needs the libraries of this host.
 # --arm64 builds for that on another host, without the image. Rust needs the target aarch64-unknown-linux-gnu for it.
-# --guided makes a profile-guided build: a connect costs a tenth less, and the build takes more than twice as long.
+# The build is profile-guided where the toolchain can do that, and then has to pass the untimed acceptance tests. With --guided, the script
+# fails where it cannot. --unguided takes a third of the time.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib/common.sh
@@ -15,15 +16,16 @@ cd "$(dirname "$0")/.."
 . scripts/package/profile-guided.sh
 
 binary=""
-is_guided=""
+guidance=where-possible
 out=""
 while [ $# -gt 0 ]; do
     case $1 in
     --arm64) export TIDEGATE_ARCHITECTURE=aarch64 && shift ;;
-    --guided) is_guided=yes && shift ;;
+    --guided) guidance=required && shift ;;
+    --unguided) guidance=off && shift ;;
     --binary) binary=$2 && shift 2 ;;
     --out) out=$2 && shift 2 ;;
-    *) sed -n 2,7p "$0" >&2 && exit 64 ;;
+    *) sed -n 2,8p "$0" >&2 && exit 64 ;;
     esac
 done
 need python3=python3 dpkg-deb=dpkg objdump=binutils
@@ -31,9 +33,21 @@ choose_architecture
 # A folder has the files of one architecture.
 out=${out:-${CARGO_TARGET_DIR:-target}/release-files${rust_target:+-$architecture}}
 
-if [ -n "$is_guided" ]; then
-    [ -z "$rust_target$binary" ] || { printf -- '--guided builds for this host, so it excludes --arm64 and --binary\n' >&2 && exit 64; }
-    binary=$(build_guided)
+if [ "$guidance" = required ] && [ -n "$rust_target$binary" ]; then
+    printf -- '--guided builds for this host, so it excludes --arm64 and --binary\n' >&2 && exit 64
+fi
+obstacle=""
+if [ "$guidance" != off ] && [ -z "$binary" ]; then
+    if [ -n "$rust_target" ]; then obstacle="only an $architecture host can train it"; else obstacle=$(guidance_obstacle); fi
+    if [ -z "$obstacle" ] && ! ./scripts/test.sh tools; then obstacle="the programs for its training and its tests are missing"; fi
+    if [ -z "$obstacle" ]; then
+        binary=$(build_guided)
+        # The gates have tested another build of this source.
+        TIDEGATE=$binary ./scripts/test.sh untimed
+    else
+        printf 'no profile-guided build: %s\n' "$obstacle" >&2
+        [ "$guidance" != required ] || exit 1
+    fi
 fi
 binary=${binary:-$(build_shipped "$rust_target")}
 version=$("${emulator[@]}" "$binary" version | cut -d ' ' -f 2)
@@ -68,3 +82,5 @@ cd "$out"
 sha256sum -- tidegate[-_]"$version"* >SHA256SUMS
 printf '%s:\n' "$out"
 wc -c -- tidegate[-_]"$version"* SHA256SUMS
+# Again, because the first message is far above.
+[ -z "$obstacle" ] || printf 'the binary is not profile-guided, so it needs more CPU time than the published figures: %s\n' "$obstacle" >&2
