@@ -50,8 +50,8 @@ class Group:
     rounds: int = 0
 
 
-# Together 30 minutes.
-CPU_TIME = Group("CPU time", 660)
+# Together 33 minutes.
+CPU_TIME = Group("CPU time", 840)
 SLOW_RECEIVERS = Group("slow receivers", 130)
 DISTANCE = Group("distance", 80, rounds=3)
 RESTING = Group("idle tier", 150, rounds=3)

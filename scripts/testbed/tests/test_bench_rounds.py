@@ -15,7 +15,7 @@ from ..bench.rows import PUBLISHED, Row
 
 
 @pytest.mark.parametrize("slowdown", [1, 1.5])
-def test_a_complete_run_takes_under_30_minutes_and_discards_its_pilot(slowdown: float, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_complete_run_takes_under_33_minutes_and_discards_its_pilot(slowdown: float, monkeypatch: pytest.MonkeyPatch) -> None:
     clock, chance, slices = SimpleNamespace(now=0.0), random.Random(1), collections.Counter[str]()
 
     def lineup(_stack: object, _folder: Path, entries: Sequence[Entry]) -> SimpleNamespace:
@@ -39,7 +39,7 @@ def test_a_complete_run_takes_under_30_minutes_and_discards_its_pilot(slowdown: 
     run.with_pilot(None)
 
     # The storms of impatient clients take five of them.
-    assert 28 * 60 < clock.now < 30 * 60
+    assert 31 * 60 < clock.now < 33 * 60
     for row in PUBLISHED:
         measured = run.results.rows[row.name]
         assert len(measured.rounds) == slices[row.name] / len(row.contenders) - (0 if row.group.rounds else plan.PILOT_ROUNDS)
