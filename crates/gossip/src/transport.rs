@@ -369,3 +369,35 @@ impl ReceiveState {
         Ok((header, message))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyring::generate_key;
+    use tidegate_runtime::clock::system_clock;
+
+    #[test]
+    fn a_member_that_cannot_be_sent_to_costs_the_others_no_datagram() {
+        let (own, keys) = (([127, 0, 0, 1], 0).into(), [generate_key().unwrap()]);
+        let transport = ClusterTransport::bind(own, "test", &keys, system_clock(), None).unwrap();
+        let members = [(); 3].map(|()| UdpSocket::bind(own).unwrap());
+        let [a, b, c] = members.each_ref().map(|member| member.local_addr().unwrap());
+        // The kernel refuses port 0 as a destination.
+        let refused = own;
+        let datagrams = [b"first".to_vec(), b"second".to_vec()];
+        transport.send_to_each(
+            &[refused, a, b, refused, c, refused],
+            DatagramKind::Push,
+            &datagrams,
+        );
+        assert_eq!(transport.stats.send_errors.load(Relaxed), 6);
+        for member in members {
+            member.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            for expected in &datagrams {
+                let mut buffer = [0; 16];
+                let length = member.recv(&mut buffer).unwrap();
+                assert_eq!(&buffer[..length], expected);
+            }
+        }
+    }
+}
