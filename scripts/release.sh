@@ -83,4 +83,4 @@ sha256sum -- tidegate[-_]"$version"* >SHA256SUMS
 printf '%s:\n' "$out"
 wc -c -- tidegate[-_]"$version"* SHA256SUMS
 # Again, because the first message is far above.
-[ -z "$obstacle" ] || printf 'the binary is not profile-guided, so it needs more CPU time than the published figures: %s\n' "$obstacle" >&2
+[ -z "$obstacle" ] || printf 'the binary is not profile-guided, so it needs more CPU time than a guided one: %s\n' "$obstacle" >&2

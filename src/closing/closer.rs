@@ -98,7 +98,7 @@ impl Closer {
         let mut announced = AnnouncedCloses::default();
         let mut select_at = now();
         loop {
-            let rest = self.rest();
+            let wakeup = self.wakeup_if_calm();
             self.record_returns();
             // Before the selections, so that none finds them again.
             self.close_announced(&mut announced);
@@ -114,11 +114,11 @@ impl Closer {
             self.watch_levels(&mut level_timer);
             let has_jobs = self.step(&mut announced);
             let is_idle = !has_jobs && announced.is_empty() && asked_hosts.is_empty();
-            let rest = rest.filter(|_| is_idle);
+            let wakeup = wakeup.filter(|_| is_idle);
             let pause = async {
                 tokio::time::sleep(if has_jobs { STEP } else { IDLE_STEP }).await;
-                if let Some(rest) = rest {
-                    rest.await;
+                if let Some(wakeup) = wakeup {
+                    wakeup.await;
                 }
             };
             tokio::select! {
@@ -129,7 +129,7 @@ impl Closer {
         }
     }
 
-    /// Comes before any job is submitted, because after a rest the returns are those of jobs that have ended.
+    /// Comes before any job is submitted, because returns that arrived during a sleep belong to jobs that have ended.
     fn record_returns(&self) {
         for outcome in self.wills.take_moves() {
             self.table.lock().record_return(outcome);

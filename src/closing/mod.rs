@@ -3,7 +3,7 @@
 //! The decisions are in `tidegate_tier::closing`. What a close means for client, broker and will is in `relay`.
 //!
 //! Reading order: `closer`, `selection`, `brake`, then any cause. A new cause needs a `JobCause`, its close reason in `selection`, and a file that
-//! submits a [`closer::CloseJob`]. If time alone can bring the cause about, `rest` has to know it.
+//! submits a [`closer::CloseJob`]. If the cause becomes due by time alone, `sleep` has to keep the closer awake for it.
 
 mod ban;
 mod brake;
@@ -18,9 +18,9 @@ mod level;
 mod overdue;
 mod removed_pool;
 mod report;
-mod rest;
 mod rules;
 mod selection;
+mod sleep;
 mod unfit;
 mod vanished;
 

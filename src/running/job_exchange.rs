@@ -34,7 +34,7 @@ impl JobExchange {
         self.view.lock().as_ref().map(|view| Arc::clone(&view.borrow()))
     }
 
-    /// The same, and its changes.
+    /// Follows the view. `None`: there is no cluster.
     pub(crate) fn views(&self) -> Option<watch::Receiver<Arc<ClusterView>>> {
         self.view.lock().clone()
     }

@@ -19,8 +19,8 @@ use tidegate_runtime::timers::sleep_about;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL_NEAR_LIMIT: Duration = Duration::from_millis(100);
 
-/// The interval far from the limit while no clients come. The first one causes a reading. Finding the limit takes a dozen files.
-const POLL_INTERVAL_AT_REST: Duration = Duration::from_secs(5);
+/// The interval far from the limit while no clients come, because a reading opens a dozen files. The first client causes a reading.
+const POLL_INTERVAL_WITHOUT_CLIENTS: Duration = Duration::from_secs(5);
 
 /// More than a client takes in its TLS handshake, with its sockets. Memory is read again as soon as so many clients have come that they
 /// could have used it up, because a small container fills between two polls.
@@ -117,7 +117,7 @@ impl Memory {
     /// `interval` is the result of the last check.
     fn pace(&self, interval: Duration, have_clients_come: bool) -> ReadingPace {
         if interval == POLL_INTERVAL && !have_clients_come {
-            return ReadingPace { interval: POLL_INTERVAL_AT_REST, clients: 1 };
+            return ReadingPace { interval: POLL_INTERVAL_WITHOUT_CLIENTS, clients: 1 };
         }
         ReadingPace { interval, clients: self.clients_until_reading() }
     }
@@ -408,7 +408,7 @@ mod tests {
     fn readings_become_rare_only_far_from_the_limit_and_until_the_next_client() {
         let memory = Memory { max: (1 << 30).into(), ..Memory::default() };
         let usual = |interval| ReadingPace { interval, clients: 16384 };
-        let resting = ReadingPace { interval: POLL_INTERVAL_AT_REST, clients: 1 };
+        let resting = ReadingPace { interval: POLL_INTERVAL_WITHOUT_CLIENTS, clients: 1 };
         assert_eq!(memory.pace(POLL_INTERVAL, false), resting);
         assert_eq!(memory.pace(POLL_INTERVAL, true), usual(POLL_INTERVAL));
         assert_eq!(memory.pace(POLL_INTERVAL_NEAR_LIMIT, false), usual(POLL_INTERVAL_NEAR_LIMIT));

@@ -85,7 +85,7 @@ impl ConnectionLimit {
         self.clients_until_reading.store(clients, Relaxed);
     }
 
-    /// What is left of that number.
+    /// How many more clients may come before the memory has to be read again.
     pub fn clients_until_reading(&self) -> u64 {
         self.clients_until_reading.load(Relaxed)
     }

@@ -254,7 +254,7 @@ impl<P: Admission + 'static> EventLoop<P> {
         }
     }
 
-    /// Checks slow connections and closes idle ones. It follows the events, which may show that a connection is not idle.
+    /// Checks slow connections and closes idle ones. Call it after the events of a turn, which may show that a connection is not idle.
     fn check_connections(&mut self) {
         let (registry, tick) = (self.inbox.registry(), self.ticker.tick());
         if std::mem::replace(&mut self.checked_slow_at, tick) != tick {

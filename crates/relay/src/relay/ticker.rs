@@ -15,7 +15,7 @@ const SLEEP_FRACTION: u32 = 4;
 const SLEEP_TICKS_MAX: u32 = 20;
 
 /// The same without any check: a day.
-const REST_TICKS_MAX: u32 = 345_600;
+const SLEEP_TICKS_WITHOUT_CHECK: u32 = 345_600;
 
 /// The tick of a check if there is none.
 pub(super) const NEVER: u32 = u32::MAX;
@@ -53,7 +53,7 @@ impl Ticker {
 
     fn plan(&mut self, due: u32) {
         let ticks = match due {
-            NEVER => REST_TICKS_MAX,
+            NEVER => SLEEP_TICKS_WITHOUT_CHECK,
             _ => due.saturating_sub(self.tick()).div_ceil(SLEEP_FRACTION).min(SLEEP_TICKS_MAX),
         };
         self.planned_for = Some(due);

@@ -350,7 +350,7 @@ impl Direction {
         {
             let pipes = env.guard.context.registry.buffers().pipes();
             let spliced = sink.poll_splice(from, pipes, spliceable);
-            // While it is pending, wait for the source; that will probably send much again.
+            // A pending splice is not a short one: the source will probably send much again.
             if let Poll::Ready(spliced) = &spliced {
                 let is_full = matches!(spliced, Ok(SpliceOutcome::Bytes(length)) if *length >= ReadBuffers::READ_BYTES);
                 self.bulk.record_splice(!is_full);

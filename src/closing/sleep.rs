@@ -11,7 +11,7 @@ type Change = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl Closer {
     /// If no pool has to be watched now, returns a future that is ready when that may have changed.
-    pub(super) fn rest(&self) -> Option<impl Future<Output = ()> + use<>> {
+    pub(super) fn wakeup_if_calm(&self) -> Option<impl Future<Output = ()> + use<>> {
         // Each is subscribed before it is read, so that no change is missed.
         let mut changes = vec![next_change(self.pools.changes())];
         changes.push(next_change(self.active_config.clone()));
@@ -31,11 +31,11 @@ impl Closer {
     }
 }
 
-/// Counts from this call, and not from the first poll.
+/// Ready at the first change after this call, even if that comes before the first poll.
 fn next_change<T: Send + Sync + 'static>(mut receiver: watch::Receiver<T>) -> Change {
     receiver.mark_unchanged();
     Box::pin(async move {
-        // What has ended changes no more.
+        // A sender that is gone must not wake the closer again and again.
         if receiver.changed().await.is_err() {
             pending::<()>().await;
         }
