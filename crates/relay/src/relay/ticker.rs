@@ -29,13 +29,22 @@ pub(super) struct Ticker {
     wake_at: Instant,
     /// A late wake-up has been postponed by one turn.
     was_late: bool,
+    /// Before this tick, a sleep lasts one tick. Otherwise pauses that recur could each discard a whole sleep, and no check would come due.
+    short_sleeps_until: u32,
 }
 
 impl Ticker {
     pub(super) fn new(clock: WorkerClock, now: Instant) -> Self {
         clock.advance(0, now.into_std());
         let next_tick = now + WorkerClock::TICK;
-        Self { clock, next_tick, planned_for: None, wake_at: next_tick, was_late: false }
+        Self {
+            clock,
+            next_tick,
+            planned_for: None,
+            wake_at: next_tick,
+            was_late: false,
+            short_sleeps_until: 0,
+        }
     }
 
     pub(super) fn tick(&self) -> u32 {
@@ -52,9 +61,10 @@ impl Ticker {
     }
 
     fn plan(&mut self, due: u32) {
+        let ticks_max = if self.tick() < self.short_sleeps_until { 1 } else { SLEEP_TICKS_MAX };
         let ticks = match due {
             NEVER => SLEEP_TICKS_WITHOUT_CHECK,
-            _ => due.saturating_sub(self.tick()).div_ceil(SLEEP_FRACTION).min(SLEEP_TICKS_MAX),
+            _ => due.saturating_sub(self.tick()).div_ceil(SLEEP_FRACTION).min(ticks_max),
         };
         self.planned_for = Some(due);
         self.wake_at = self.next_tick + WorkerClock::TICK * ticks - WorkerClock::TICK;
@@ -74,6 +84,7 @@ impl Ticker {
             // Nobody knows when the pause began, so the whole sleep counts as one tick. That comes in the next turn, because the events of
             // this one may have been fetched before the pause.
             (self.next_tick, self.wake_at) = (now, now);
+            self.short_sleeps_until = self.tick().saturating_add(SLEEP_TICKS_MAX);
             return;
         }
         if is_late {
@@ -138,6 +149,41 @@ mod tests {
             ticker.advance(resumed + ms(1));
             assert_eq!(ticker.tick(), 1);
         }
+    }
+
+    #[test]
+    fn pauses_in_any_rhythm_leave_the_clock_about_half_of_the_running_time_at_least() {
+        const PERIODS: u64 = 50;
+        for run_ms in (1000..20_000).step_by(200) {
+            for pause_ms in [300, 1000, 4000, 20_000] {
+                let (mut ticker, start) = started();
+                let (period_ms, mut now_ms) = (run_ms + pause_ms, 0);
+                while now_ms < PERIODS * period_ms {
+                    let wake_ms = (ticker.wake_at(1_000_000) - start).as_millis();
+                    now_ms = u64::try_from(wake_ms).unwrap().max(now_ms + 1);
+                    if now_ms % period_ms >= run_ms {
+                        now_ms = now_ms.next_multiple_of(period_ms);
+                    }
+                    ticker.advance(start + ms(now_ms));
+                }
+                let counted = WorkerClock::TICK * ticker.tick();
+                assert!(counted >= ms(PERIODS * run_ms) * 2 / 5, "{run_ms} {pause_ms} {counted:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn sleeps_are_long_again_five_seconds_after_a_pause() {
+        let (mut ticker, start) = started();
+        ticker.wake_at(400);
+        ticker.advance(start + ms(6000));
+        let mut slept_ticks = Vec::new();
+        while ticker.tick() < 40 {
+            let (before, at) = (ticker.tick(), ticker.wake_at(400));
+            ticker.advance(at + ms(1));
+            slept_ticks.push(ticker.tick() - before);
+        }
+        assert_eq!(slept_ticks, [&[1; 20][..], &[20]].concat());
     }
 
     #[test]
