@@ -3,7 +3,8 @@
 //! The closer asks, the connection's worker looks at the socket, and the closer reads the result. The kernel does the probing, so a busy
 //! worker cannot make a host look silent. `tidegate_tier::closing::down` has the rule.
 
-use super::kernel::{self, TcpKeepalive};
+use super::kernel;
+use super::kernel::keepalive::{TcpKeepalive, set_probes};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::time::Duration;
@@ -66,14 +67,14 @@ impl HostWatch {
     /// Goes on probing after the socket's keepalive has been set for another reason.
     pub(super) fn resume(&self, socket: impl AsFd, usual: Option<TcpKeepalive>) {
         if let Some(probing) = probing(self.probing_grace_s()) {
-            let _failed = kernel::set_probes(socket, Some(TcpKeepalive::of_host(probing, usual)));
+            let _failed = set_probes(socket, Some(TcpKeepalive::of_host(probing, usual)));
         }
     }
 
     /// Gives the socket its usual keepalive again.
     pub(super) fn stop(&self, socket: impl AsFd, usual: Option<TcpKeepalive>) {
         if self.probing_grace_s() > 0 {
-            let _failed = kernel::set_probes(socket, usual);
+            let _failed = set_probes(socket, usual);
         }
         self.reset();
     }

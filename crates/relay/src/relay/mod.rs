@@ -47,7 +47,8 @@ pub use event_loop::EventLoop;
 pub use forward::buffered::BufferBudget;
 pub use forward::position::POSITION_LAYOUT;
 pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, WorkerInbox};
-pub use kernel::{bound_unsent, disable_keep_alive, keep_alive};
+pub use kernel::bound_unsent;
+pub use kernel::keepalive::{disable_keep_alive, keep_alive};
 pub use migration::{ConnectionState, MigratedConnection, Sockets};
 pub use registry::{ConnectionRegistry, MigrationSink};
 pub use settings::{

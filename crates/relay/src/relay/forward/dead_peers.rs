@@ -6,7 +6,7 @@
 use super::{Relay, idle};
 use crate::relay::admission::Admission;
 use crate::relay::end::ConnectionEnd;
-use crate::relay::kernel::{TcpKeepalive, clear_long_user_timeout};
+use crate::relay::kernel::keepalive::{TcpKeepalive, clear_long_user_timeout};
 use crate::relay::settings::Settings;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

@@ -5,9 +5,8 @@ use super::layers::TransportLayers;
 use super::pipe::SpliceOutcome;
 use super::position::FramingPosition;
 use super::send_buffer::SendBuffer;
-use crate::relay::kernel::{
-    PeerClose, TcpKeepalive, acknowledge, bound_kernel_buffers, clear_user_timeout, send_room,
-};
+use crate::relay::kernel::keepalive::{TcpKeepalive, clear_user_timeout};
+use crate::relay::kernel::{PeerClose, acknowledge, bound_kernel_buffers, send_room};
 use crate::relay::socket::Socket;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use std::future::poll_fn;

@@ -1,0 +1,176 @@
+//! Socket options: the size of kernel buffers, whether the other side answers, and when it closed.
+
+pub(super) mod keepalive;
+
+use nix::sys::socket::{getsockopt, setsockopt};
+use rustix::net::sockopt::{set_socket_recv_buffer_size, set_tcp_quickack};
+use socket2::SockRef;
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
+use tidegate_tier::closing::down::{HostReading, Unacknowledged};
+
+/// The receive buffer is bounded only for peers whose least round trip is shorter. For them the default allows 100 MB/s or more, and the
+/// kernel would grow the buffer to many megabytes. A distant peer needs those, and a bound cannot be lifted again reliably.
+const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
+
+/// Size of the receive buffer in sixteenths of `socket_buffer`; the kernel adds as much again for its own bookkeeping.
+const RECEIVED_PARTS: usize = 13;
+
+/// How long the other side has been silent, and what waits for its acknowledgement.
+pub(super) fn host_reading(socket: impl AsFd) -> io::Result<HostReading> {
+    let [first, _, pause_us, .., last_sent_ms, _, last_data_received_ms, last_ack_received_ms] =
+        getsockopt(&socket, options::TcpInfo)?;
+    let [_state, _congestion, retransmissions, probes] = first.to_ne_bytes();
+    let unanswered = match retransmissions {
+        0 => Unacknowledged::Probes(probes),
+        count => Unacknowledged::Retransmissions {
+            count,
+            ago: Duration::from_millis(last_sent_ms.into()),
+            pause: Duration::from_micros(pause_us.into()),
+        },
+    };
+    let silent_ms = last_data_received_ms.min(last_ack_received_ms);
+    Ok(HostReading { silent_for: Duration::from_millis(silent_ms.into()), unanswered })
+}
+
+/// For connections with bulk transfers.
+pub(super) fn bound_kernel_buffers(socket: impl AsFd, bytes: usize) -> io::Result<()> {
+    bound_unsent(&socket, bytes)?;
+    let [.., least_round_trip_us] = getsockopt(&socket, options::TcpInfoToMinRtt)?;
+    if Duration::from_micros(least_round_trip_us.into()) < NEAR_ROUND_TRIP {
+        let received = bytes / 16 * RECEIVED_PARTS;
+        set_socket_recv_buffer_size(&socket, received)?;
+        // A fixed buffer ends the kernel's tuning, and the window would stay as small as it is now.
+        setsockopt(&socket, options::WindowClamp, &received)?;
+    }
+    Ok(())
+}
+
+/// How many bytes a write could pass to the kernel now, at least. `unsent_max` is the socket's limit from [`bound_unsent`].
+pub(super) fn send_room(socket: impl AsFd, unsent_max: usize) -> io::Result<usize> {
+    let [_, _, _, buffer_size, _, queued] = getsockopt(&socket, options::MemoryInfo)?;
+    // The kernel counts its own bookkeeping against the buffer.
+    let in_buffer = buffer_size.saturating_sub(queued) as usize / 8 * 7;
+    let below_limit = unsent_max.saturating_sub(queued as usize);
+    if below_limit >= in_buffer.min(unsent_max / 4) {
+        return Ok(in_buffer.min(below_limit));
+    }
+    // The bytes that are under way are queued, too. On a long link they are most of the queue, and worth a second system call.
+    let [.., unsent, _] = getsockopt(&socket, options::TcpInfoToMinRtt)?;
+    Ok(in_buffer.min(unsent_max.saturating_sub(unsent as usize)))
+}
+
+mod options {
+    use nix::sys::socket::sockopt::{GetStruct, SetUsize};
+    use nix::{getsockopt_impl, libc, setsockopt_impl};
+
+    /// The beginning of `struct tcp_info`, whose length depends on the kernel and on the C library.
+    #[derive(Clone, Copy)]
+    pub(super) struct TcpInfo;
+
+    getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, [u32; 15], GetStruct<[u32; 15]>);
+
+    /// The same up to `tcpi_min_rtt`, which Linux has had since 4.6.
+    #[derive(Clone, Copy)]
+    pub(super) struct TcpInfoToMinRtt;
+
+    getsockopt_impl!(
+        TcpInfoToMinRtt,
+        libc::IPPROTO_TCP,
+        libc::TCP_INFO,
+        [u32; 38],
+        GetStruct<[u32; 38]>
+    );
+
+    /// The first numbers of `SO_MEMINFO`, up to `SK_MEMINFO_WMEM_QUEUED`. Linux has had it since 4.12.
+    #[derive(Clone, Copy)]
+    pub(super) struct MemoryInfo;
+
+    getsockopt_impl!(MemoryInfo, libc::SOL_SOCKET, libc::SO_MEMINFO, [u32; 6], GetStruct<[u32; 6]>);
+
+    #[derive(Clone, Copy)]
+    pub(super) struct WindowClamp;
+
+    setsockopt_impl!(WindowClamp, libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, usize, SetUsize);
+}
+
+/// What the kernel knows of a connection whose other side has closed; `None` of one that is open.
+pub(super) struct PeerClose {
+    /// It did so with a reset.
+    pub(super) is_reset: bool,
+    /// How long ago the last bytes were sent from here. If there were none, since the connection was opened.
+    pub(super) since_sent: Duration,
+    /// How long ago its last segment came: its FIN.
+    pub(super) since_received: Duration,
+}
+
+impl PeerClose {
+    pub(super) fn of(socket: impl AsFd) -> io::Result<Option<Self>> {
+        // States of the kernel's `tcp_states.h`.
+        const CLOSE: u8 = 7;
+        const CLOSE_WAIT: u8 = 8;
+        let [first, .., last_sent_ms, _, _, last_ack_received_ms] =
+            getsockopt(&socket, options::TcpInfo)?;
+        let [state, ..] = first.to_ne_bytes();
+        Ok(matches!(state, CLOSE | CLOSE_WAIT).then(|| Self {
+            is_reset: state == CLOSE,
+            since_sent: Duration::from_millis(last_sent_ms.into()),
+            since_received: Duration::from_millis(last_ack_received_ms.into()),
+        }))
+    }
+}
+
+/// Sends the ACK now instead of with the next data.
+pub(super) fn acknowledge(socket: impl AsFd) -> io::Result<()> {
+    Ok(set_tcp_quickack(socket, true)?)
+}
+
+/// Limits the unsent bytes in the kernel's send buffer. The socket is writable again when half of them have been sent. Accepted sockets
+/// inherit this from the listening one.
+pub fn bound_unsent(socket: impl AsFd, bytes: usize) -> io::Result<()> {
+    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+    SockRef::from(&socket).set_tcp_notsent_lowat(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    /// A socket without a connection has no round trip yet, which counts as a long one.
+    #[test]
+    fn the_receive_buffer_is_bounded_only_for_a_peer_that_is_known_to_be_near() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let is_bounded = |socket: SockRef<'_>| {
+            bound_kernel_buffers(&*socket, 16 * 1024).unwrap();
+            assert_eq!(socket.tcp_notsent_lowat().unwrap(), 16 * 1024);
+            socket.recv_buffer_size().unwrap() == 2 * 13 * 1024
+        };
+        let unconnected = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None);
+        assert!(!is_bounded((&unconnected.unwrap()).into()));
+        // A busy machine can stretch a single handshake.
+        let connect = || std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        assert!((0..20).any(|_| is_bounded((&connect()).into())));
+    }
+
+    #[test]
+    fn the_kernel_takes_as_much_as_it_has_reported_room_for() {
+        for (buffer_size, unsent_max) in [(40_000, 1 << 20), (200_000, 65_536), (200_000, 262_144)]
+        {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            let socket = SockRef::from(&stream);
+            socket.set_nonblocking(true).unwrap();
+            socket.set_send_buffer_size(buffer_size).unwrap();
+            bound_unsent(&stream, unsent_max).unwrap();
+            let mut taken = 0;
+            // Nobody reads, so the room ends.
+            while let room @ 1.. = send_room(&stream, unsent_max).unwrap() {
+                assert_eq!(socket.send(&vec![0; room]).unwrap(), room);
+                taken += room;
+            }
+            assert!(taken >= buffer_size.min(unsent_max), "{taken}");
+        }
+    }
+}
