@@ -3,7 +3,7 @@
 //! The closer asks, the connection's worker looks at the socket, and the closer reads the result. The kernel does the probing, so a busy
 //! worker cannot make a host look silent. `tidegate_tier::closing::down` has the rule.
 
-use super::kernel;
+use super::kernel::info::host_reading;
 use super::kernel::keepalive::{TcpKeepalive, set_probes};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
@@ -49,7 +49,7 @@ impl HostWatch {
             self.resume(&socket, usual);
         }
         // If the socket has failed, the next read reports it.
-        if let Ok(reading) = kernel::host_reading(&socket) {
+        if let Ok(reading) = host_reading(&socket) {
             self.record(reading);
         }
     }

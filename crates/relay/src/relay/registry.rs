@@ -4,6 +4,7 @@ use super::connection::{Connection, ConnectionOrigin};
 use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView, ViewTime};
 use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQueue};
 use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
+use super::kernel::info::KernelSupport;
 use super::migration::{MigratedConnection, MigrationGuard};
 use super::ticker::NEVER;
 use super::worker_clock::WorkerClock;
@@ -87,6 +88,8 @@ const ENDED_MAX: usize = 4096;
 impl ConnectionRegistry {
     /// Creates an empty registry. All workers of the instance share `buffers`. Fails if the system has no descriptor for a reactor.
     pub fn new(buffers: Arc<BufferBudget>) -> io::Result<Self> {
+        // At the start, while there are descriptors.
+        KernelSupport::get();
         Ok(Self {
             table: Mutex::new(Table {
                 connections: Slab::new(),

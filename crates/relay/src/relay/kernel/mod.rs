@@ -1,14 +1,15 @@
-//! Socket options: the size of kernel buffers, whether the other side answers, and when it closed.
+//! Socket options: the size of kernel buffers here, TCP keepalive in `keepalive`, and what the kernel reports in `info`.
 
+pub(super) mod info;
 pub(super) mod keepalive;
 
-use nix::sys::socket::{getsockopt, setsockopt};
+use info::{SocketMemory, TransferInfo};
+use nix::sys::socket::setsockopt;
 use rustix::net::sockopt::{set_socket_recv_buffer_size, set_tcp_quickack};
 use socket2::SockRef;
 use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
-use tidegate_tier::closing::down::{HostReading, Unacknowledged};
 
 /// The receive buffer is bounded only for peers whose least round trip is shorter. For them the default allows 100 MB/s or more, and the
 /// kernel would grow the buffer to many megabytes. A distant peer needs those, and a bound cannot be lifted again reliably.
@@ -17,28 +18,10 @@ const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
 /// Size of the receive buffer in sixteenths of `socket_buffer`; the kernel adds as much again for its own bookkeeping.
 const RECEIVED_PARTS: usize = 13;
 
-/// How long the other side has been silent, and what waits for its acknowledgement.
-pub(super) fn host_reading(socket: impl AsFd) -> io::Result<HostReading> {
-    let [first, _, pause_us, .., last_sent_ms, _, last_data_received_ms, last_ack_received_ms] =
-        getsockopt(&socket, options::TcpInfo)?;
-    let [_state, _congestion, retransmissions, probes] = first.to_ne_bytes();
-    let unanswered = match retransmissions {
-        0 => Unacknowledged::Probes(probes),
-        count => Unacknowledged::Retransmissions {
-            count,
-            ago: Duration::from_millis(last_sent_ms.into()),
-            pause: Duration::from_micros(pause_us.into()),
-        },
-    };
-    let silent_ms = last_data_received_ms.min(last_ack_received_ms);
-    Ok(HostReading { silent_for: Duration::from_millis(silent_ms.into()), unanswered })
-}
-
 /// For connections with bulk transfers.
 pub(super) fn bound_kernel_buffers(socket: impl AsFd, bytes: usize) -> io::Result<()> {
     bound_unsent(&socket, bytes)?;
-    let [.., least_round_trip_us] = getsockopt(&socket, options::TcpInfoToMinRtt)?;
-    if Duration::from_micros(least_round_trip_us.into()) < NEAR_ROUND_TRIP {
+    if TransferInfo::of(&socket)?.least_round_trip < NEAR_ROUND_TRIP {
         let received = bytes / 16 * RECEIVED_PARTS;
         set_socket_recv_buffer_size(&socket, received)?;
         // A fixed buffer ends the kernel's tuning, and the window would stay as small as it is now.
@@ -49,76 +32,25 @@ pub(super) fn bound_kernel_buffers(socket: impl AsFd, bytes: usize) -> io::Resul
 
 /// How many bytes a write could pass to the kernel now, at least. `unsent_max` is the socket's limit from [`bound_unsent`].
 pub(super) fn send_room(socket: impl AsFd, unsent_max: usize) -> io::Result<usize> {
-    let [_, _, _, buffer_size, _, queued] = getsockopt(&socket, options::MemoryInfo)?;
+    let SocketMemory { send_buffer_size, queued, .. } = SocketMemory::of(&socket)?;
     // The kernel counts its own bookkeeping against the buffer.
-    let in_buffer = buffer_size.saturating_sub(queued) as usize / 8 * 7;
-    let below_limit = unsent_max.saturating_sub(queued as usize);
+    let in_buffer = send_buffer_size.saturating_sub(queued) / 8 * 7;
+    let below_limit = unsent_max.saturating_sub(queued);
     if below_limit >= in_buffer.min(unsent_max / 4) {
         return Ok(in_buffer.min(below_limit));
     }
     // The bytes that are under way are queued, too. On a long link they are most of the queue, and worth a second system call.
-    let [.., unsent, _] = getsockopt(&socket, options::TcpInfoToMinRtt)?;
-    Ok(in_buffer.min(unsent_max.saturating_sub(unsent as usize)))
+    Ok(in_buffer.min(unsent_max.saturating_sub(TransferInfo::of(&socket)?.unsent)))
 }
 
 mod options {
-    use nix::sys::socket::sockopt::{GetStruct, SetUsize};
-    use nix::{getsockopt_impl, libc, setsockopt_impl};
-
-    /// The beginning of `struct tcp_info`, whose length depends on the kernel and on the C library.
-    #[derive(Clone, Copy)]
-    pub(super) struct TcpInfo;
-
-    getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, [u32; 15], GetStruct<[u32; 15]>);
-
-    /// The same up to `tcpi_min_rtt`, which Linux has had since 4.6.
-    #[derive(Clone, Copy)]
-    pub(super) struct TcpInfoToMinRtt;
-
-    getsockopt_impl!(
-        TcpInfoToMinRtt,
-        libc::IPPROTO_TCP,
-        libc::TCP_INFO,
-        [u32; 38],
-        GetStruct<[u32; 38]>
-    );
-
-    /// The first numbers of `SO_MEMINFO`, up to `SK_MEMINFO_WMEM_QUEUED`. Linux has had it since 4.12.
-    #[derive(Clone, Copy)]
-    pub(super) struct MemoryInfo;
-
-    getsockopt_impl!(MemoryInfo, libc::SOL_SOCKET, libc::SO_MEMINFO, [u32; 6], GetStruct<[u32; 6]>);
+    use nix::sys::socket::sockopt::SetUsize;
+    use nix::{libc, setsockopt_impl};
 
     #[derive(Clone, Copy)]
     pub(super) struct WindowClamp;
 
     setsockopt_impl!(WindowClamp, libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, usize, SetUsize);
-}
-
-/// What the kernel knows of a connection whose other side has closed; `None` of one that is open.
-pub(super) struct PeerClose {
-    /// It did so with a reset.
-    pub(super) is_reset: bool,
-    /// How long ago the last bytes were sent from here. If there were none, since the connection was opened.
-    pub(super) since_sent: Duration,
-    /// How long ago its last segment came: its FIN.
-    pub(super) since_received: Duration,
-}
-
-impl PeerClose {
-    pub(super) fn of(socket: impl AsFd) -> io::Result<Option<Self>> {
-        // States of the kernel's `tcp_states.h`.
-        const CLOSE: u8 = 7;
-        const CLOSE_WAIT: u8 = 8;
-        let [first, .., last_sent_ms, _, _, last_ack_received_ms] =
-            getsockopt(&socket, options::TcpInfo)?;
-        let [state, ..] = first.to_ne_bytes();
-        Ok(matches!(state, CLOSE | CLOSE_WAIT).then(|| Self {
-            is_reset: state == CLOSE,
-            since_sent: Duration::from_millis(last_sent_ms.into()),
-            since_received: Duration::from_millis(last_ack_received_ms.into()),
-        }))
-    }
 }
 
 /// Sends the ACK now instead of with the next data.

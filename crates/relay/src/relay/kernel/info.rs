@@ -1,0 +1,213 @@
+//! What the kernel reports about a connection, in `TCP_INFO` and `SO_MEMINFO`.
+//!
+//! Old kernels, emulators and sandboxes return less than was asked for, or zeros. That is tested once. Reading what is missing is then an
+//! error, which turns off the feature that needs it.
+
+use nix::sys::socket::sockopt::GetStruct;
+use nix::sys::socket::{GetSockOpt, getsockopt};
+use nix::{getsockopt_impl, libc};
+use socket2::{Domain, Socket, Type};
+use std::io;
+use std::os::fd::AsFd;
+use std::panic::{self, UnwindSafe};
+use std::sync::LazyLock;
+use std::time::Duration;
+use tidegate_tier::closing::down::{HostReading, Unacknowledged};
+
+/// Positions in `struct tcp_info` (linux/tcp.h), in words of 32 bits.
+mod field {
+    /// Four bytes: state, congestion state, retransmissions, probes.
+    pub(super) const COUNTS: usize = 0;
+    pub(super) const RTO_US: usize = 2;
+    pub(super) const LAST_DATA_SENT_MS: usize = 11;
+    pub(super) const LAST_DATA_RECEIVED_MS: usize = 13;
+    pub(super) const LAST_ACK_RECEIVED_MS: usize = 14;
+    pub(super) const NOT_SENT_BYTES: usize = 36;
+    pub(super) const MIN_RTT_US: usize = 37;
+}
+
+/// The beginning of `struct tcp_info`, which every Linux has.
+#[derive(Clone, Copy)]
+struct TcpTimes;
+getsockopt_impl!(TcpTimes, libc::IPPROTO_TCP, libc::TCP_INFO, [u32; 15], GetStruct<[u32; 15]>);
+
+/// The same up to `tcpi_min_rtt`, which Linux has had since 4.6.
+#[derive(Clone, Copy)]
+struct TcpTransfer;
+getsockopt_impl!(TcpTransfer, libc::IPPROTO_TCP, libc::TCP_INFO, [u32; 38], GetStruct<[u32; 38]>);
+
+/// The first numbers of `SO_MEMINFO`, up to `SK_MEMINFO_WMEM_QUEUED`. Linux has had it since 4.12.
+#[derive(Clone, Copy)]
+struct MemoryInfo;
+getsockopt_impl!(MemoryInfo, libc::SOL_SOCKET, libc::SO_MEMINFO, [u32; 6], GetStruct<[u32; 6]>);
+
+/// Which of the three this kernel fills in.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct KernelSupport {
+    pub(crate) has_times: bool,
+    has_transfer: bool,
+    has_memory: bool,
+}
+
+impl KernelSupport {
+    /// The first call needs a descriptor, and logs what is missing.
+    pub(crate) fn get() -> Self {
+        static SUPPORT: LazyLock<KernelSupport> = LazyLock::new(|| {
+            let support = KernelSupport::test().unwrap_or_default();
+            support.warn();
+            support
+        });
+        *SUPPORT
+    }
+
+    fn test() -> io::Result<Self> {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)
+            .or_else(|_| Socket::new(Domain::IPV6, Type::STREAM, None))?;
+        let transfer = try_read(&socket, TcpTransfer);
+        // Linux never reports a least round trip of zero. gVisor leaves it at zero, and the times and counts too.
+        let is_blank = transfer.is_some_and(|info| info[field::MIN_RTT_US] == 0);
+        Ok(Self {
+            has_times: try_read(&socket, TcpTimes).is_some() && !is_blank,
+            has_transfer: transfer.is_some() && !is_blank,
+            has_memory: try_read(&socket, MemoryInfo).is_some(),
+        })
+    }
+
+    fn warn(self) {
+        if !self.has_times {
+            tidegate_runtime::warn!(
+                "this kernel reports no times in TCP_INFO: on_down closes no connection"
+            );
+        }
+        if !self.has_transfer {
+            tidegate_runtime::warn!(
+                "this kernel lacks the TCP_INFO of Linux 4.6: socket_buffer bounds no receive buffer"
+            );
+        }
+        if !self.has_memory {
+            tidegate_runtime::warn!(
+                "this kernel lacks the SO_MEMINFO of Linux 4.12: large transfers take more CPU time"
+            );
+        }
+    }
+}
+
+/// `nix` panics if the kernel returns fewer bytes than were asked for, and no other library offers these options without `unsafe`.
+fn try_read<O: GetSockOpt + UnwindSafe>(socket: &Socket, option: O) -> Option<O::Val> {
+    // The usual hook would log an internal error.
+    let hook = panic::take_hook();
+    panic::set_hook(Box::new(|_| {}));
+    let value = panic::catch_unwind(move || getsockopt(socket, option));
+    panic::set_hook(hook);
+    value.ok()?.ok()
+}
+
+fn read<O: GetSockOpt>(socket: impl AsFd, option: O, is_supported: bool) -> io::Result<O::Val> {
+    if !is_supported {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    Ok(getsockopt(&socket, option)?)
+}
+
+fn millis(count: u32) -> Duration {
+    Duration::from_millis(count.into())
+}
+
+fn micros(count: u32) -> Duration {
+    Duration::from_micros(count.into())
+}
+
+/// How long the other side has been silent, and what waits for its acknowledgement.
+pub(crate) fn host_reading(socket: impl AsFd) -> io::Result<HostReading> {
+    let info = read(socket, TcpTimes, KernelSupport::get().has_times)?;
+    let [_state, _congestion, retransmissions, probes] = info[field::COUNTS].to_ne_bytes();
+    let unanswered = match retransmissions {
+        0 => Unacknowledged::Probes(probes),
+        count => Unacknowledged::Retransmissions {
+            count,
+            ago: millis(info[field::LAST_DATA_SENT_MS]),
+            pause: micros(info[field::RTO_US]),
+        },
+    };
+    let silent_ms = info[field::LAST_DATA_RECEIVED_MS].min(info[field::LAST_ACK_RECEIVED_MS]);
+    Ok(HostReading { silent_for: millis(silent_ms), unanswered })
+}
+
+/// What the kernel knows of a connection whose other side has closed; `None` of one that is open.
+pub(crate) struct PeerClose {
+    /// It did so with a reset.
+    pub(crate) is_reset: bool,
+    /// How long ago the last bytes were sent from here. If there were none, since the connection was opened.
+    pub(crate) since_sent: Duration,
+    /// How long ago its last segment came: its FIN.
+    pub(crate) since_received: Duration,
+}
+
+impl PeerClose {
+    pub(crate) fn of(socket: impl AsFd) -> io::Result<Option<Self>> {
+        // States of the kernel's `tcp_states.h`.
+        const CLOSE: u8 = 7;
+        const CLOSE_WAIT: u8 = 8;
+        let info = read(socket, TcpTimes, KernelSupport::get().has_times)?;
+        let [state, ..] = info[field::COUNTS].to_ne_bytes();
+        Ok(matches!(state, CLOSE | CLOSE_WAIT).then(|| Self {
+            is_reset: state == CLOSE,
+            since_sent: millis(info[field::LAST_DATA_SENT_MS]),
+            since_received: millis(info[field::LAST_ACK_RECEIVED_MS]),
+        }))
+    }
+}
+
+/// What the kernel knows of the path to a peer, and of the data on it.
+pub(crate) struct TransferInfo {
+    pub(crate) least_round_trip: Duration,
+    /// Bytes in the send buffer that have never been sent.
+    pub(crate) unsent: usize,
+}
+
+impl TransferInfo {
+    pub(crate) fn of(socket: impl AsFd) -> io::Result<Self> {
+        let info = read(socket, TcpTransfer, KernelSupport::get().has_transfer)?;
+        Ok(Self {
+            least_round_trip: micros(info[field::MIN_RTT_US]),
+            unsent: info[field::NOT_SENT_BYTES] as usize,
+        })
+    }
+}
+
+/// The buffers of a socket in bytes, including the kernel's bookkeeping.
+pub(crate) struct SocketMemory {
+    pub(crate) send_buffer_size: usize,
+    /// What waits to be sent or acknowledged.
+    pub(crate) queued: usize,
+}
+
+impl SocketMemory {
+    pub(crate) fn of(socket: impl AsFd) -> io::Result<Self> {
+        let info = read(socket, MemoryInfo, KernelSupport::get().has_memory)?;
+        let [_, _, _, send_buffer_size, _, queued] = info.map(|bytes| bytes as usize);
+        Ok(Self { send_buffer_size, queued })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_option_that_is_longer_than_the_kernels_counts_as_missing() {
+        #[derive(Clone, Copy)]
+        struct Longer;
+        getsockopt_impl!(
+            Longer,
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            [u32; 999],
+            GetStruct<[u32; 999]>
+        );
+        assert!(KernelSupport::get().has_transfer);
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        assert_eq!(try_read(&socket, Longer), None);
+        assert_eq!(read(&socket, Longer, false).unwrap_err().kind(), io::ErrorKind::Unsupported);
+    }
+}
