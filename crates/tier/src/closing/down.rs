@@ -15,6 +15,9 @@ const UNANSWERED_MIN: u8 = 2;
 /// An acknowledgement from anywhere on earth arrives within this time.
 const ANSWER_TIME: Duration = Duration::from_millis(400);
 
+/// Retransmissions within [`ANSWER_TIME`]. Linux sends them at least 200 ms apart.
+const UNDER_WAY_MAX: u8 = 2;
+
 /// The kernel counts the times of TCP keepalive in whole seconds.
 const KEEPALIVE_UNIT: Duration = Duration::from_secs(1);
 
@@ -32,7 +35,7 @@ pub struct HostReading {
 pub enum Unacknowledged {
     /// Probes of keepalive or of a closed window.
     Probes(u8),
-    /// The same data again and again, with pauses that double.
+    /// The same data again and again, with pauses that usually double.
     Retransmissions {
         /// How many.
         count: u8,
@@ -83,7 +86,12 @@ impl HostProbing {
                 // Nobody has asked since the last one, so the host may be back. The data itself may have waited for the whole grace.
                 let needed =
                     if pause >= self.grace { self.grace } else { self.idle() + self.grace };
-                count >= UNANSWERED_MIN && ago >= ANSWER_TIME && silent_for > ago + needed
+                if ago >= ANSWER_TIME {
+                    return count >= UNANSWERED_MIN && silent_for > ago + needed;
+                }
+                // The last ones may still be answered, so an earlier one has to count. Waiting would not help: where a router answers
+                // "unreachable", the pauses stay short (RFC 6069).
+                count >= UNANSWERED_MIN + UNDER_WAY_MAX && silent_for > ANSWER_TIME + pause + needed
             }
         }
     }
@@ -200,6 +208,10 @@ mod tests {
             // A ping after a long silence.
             (40_000, 2, 500, 800, true),
             (40_000, 1, 500, 400, false),
+            // A router answers each one with "unreachable".
+            (14_000, 60, 100, 200, true),
+            (13_000, 60, 100, 200, false),
+            (40_000, 3, 100, 200, false),
             // The host has answered the last one, but has no room for the data.
             (20_000, 7, 20_000, 26_000, false),
         ] {
