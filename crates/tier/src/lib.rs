@@ -1,5 +1,6 @@
 //! What the members of a tier decide together: load balancing, the health of brokers, a client's attempts, membership, admission, the order
-//! of work in a storm, rules for clients, operators' orders, planned closes and the addresses of the tier's name.
+//! of work in a storm, rules for clients, operators' orders, planned closes and the addresses of the tier's name. `sockets` has what each
+//! instance decides about the resources of its kernel.
 //!
 //! Invariant: nothing here reads a clock, a socket, a file or ambient randomness. The simulation passes its own time and seed in.
 
@@ -22,6 +23,7 @@ pub mod name;
 pub mod orders;
 pub mod problems;
 pub mod rules;
+pub mod sockets;
 pub mod sort;
 pub mod storm;
 pub mod wills;

@@ -9,11 +9,13 @@ use super::packets::PacketLimiter;
 use super::pipe::{self, SpliceOutcome};
 use super::stream::{ReadOutcome, Stream};
 use crate::relay::guard::ConnectionGuard;
+use crate::relay::kernel::{bound_received, bound_unsent};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::task::{Poll, ready};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::goodbye::{Flow, FlowState, PacketPosition};
+use tidegate_tier::sockets::buffers::BufferSizing;
 use tidegate_wire::buffers::{ReadBuffers, Scratch, with_scratch};
 use tidegate_wire::mqtt::DISCONNECT;
 use tidegate_wire::mqtt::guard::Framer;
@@ -61,8 +63,7 @@ pub(crate) struct Direction {
     bulk: BulkDetector,
     /// How the client's last read ended.
     disconnect_hint: DisconnectHint,
-    /// There has been a full read.
-    had_full_read: bool,
+    sizing: BufferSizing,
     moved: bool,
     has_discarded: bool,
     /// The position in the source's packets, see [`super::goodbye`].
@@ -89,7 +90,7 @@ impl Direction {
             state: State::Open,
             bulk: BulkDetector::default(),
             disconnect_hint,
-            had_full_read: false,
+            sizing: BufferSizing::default(),
             moved: false,
             has_discarded: false,
             position: position.unwrap_or_else(Framer::untracked),
@@ -371,13 +372,20 @@ impl Direction {
         }
         let step = ready!(with_scratch(|scratch| { self.copy(path, source, sink, env, scratch) }));
         let length = if let Step::Bytes(length) = step { length } else { 0 };
-        if length >= ReadBuffers::READ_BYTES && !std::mem::replace(&mut self.had_full_read, true) {
-            let bytes = env.guard.context.settings.socket_buffer;
-            source.bound_kernel_buffers(bytes);
-            sink.bound_kernel_buffers(bytes);
+        if length >= ReadBuffers::READ_BYTES && self.sizing.record_full_read() {
+            self.bound_buffers(path, source, sink, env.guard.context.settings.socket_buffer);
         }
         self.bulk.record_read(length, sink.unsent() > 0);
         Poll::Ready(step)
+    }
+
+    /// If a socket has failed, the next read or write reports it.
+    #[cold]
+    fn bound_buffers(&mut self, path: RelayPath, source: &Stream, sink: &Stream, bytes: usize) {
+        let _failed = bound_unsent(sink.socket(), bytes);
+        if bound_received(source.socket(), bytes, path == RelayPath::ToBroker).unwrap_or(true) {
+            self.sizing.settle();
+        }
     }
 
     /// The size of the next read. Packet limits, the gate and the limit of unsent WebSocket frames rely on the usual size.

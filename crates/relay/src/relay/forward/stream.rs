@@ -7,7 +7,7 @@ use super::position::FramingPosition;
 use super::send_buffer::SendBuffer;
 use crate::relay::kernel::info::PeerClose;
 use crate::relay::kernel::keepalive::{TcpKeepalive, clear_user_timeout};
-use crate::relay::kernel::{acknowledge, bound_kernel_buffers, send_room};
+use crate::relay::kernel::{acknowledge, send_room};
 use crate::relay::socket::Socket;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use std::future::poll_fn;
@@ -341,12 +341,6 @@ impl Stream {
         let mut polled = [PollFd::new(&self.socket, wanted)];
         let found = rustix::event::poll(&mut polled, Some(&Timespec::default()));
         found.map_or(PollFlags::empty(), |_| polled[0].revents())
-    }
-
-    /// Limits the kernel buffers, for connections with bulk transfers. Others do not need more than the initial size, so they save the
-    /// system calls.
-    pub(crate) fn bound_kernel_buffers(&self, bytes: usize) {
-        let _failed = bound_kernel_buffers(&self.socket, bytes);
     }
 
     /// How many bytes the kernel would take now, if it keeps `unsent_max` at most that are not sent yet.

@@ -13,6 +13,7 @@ use std::panic::{self, UnwindSafe};
 use std::sync::LazyLock;
 use std::time::Duration;
 use tidegate_tier::closing::down::{HostReading, Unacknowledged};
+use tidegate_tier::sockets::buffers::SenderPath;
 
 /// Positions in `struct tcp_info` (linux/tcp.h), in words of 32 bits.
 mod field {
@@ -22,6 +23,9 @@ mod field {
     pub(super) const LAST_DATA_SENT_MS: usize = 11;
     pub(super) const LAST_DATA_RECEIVED_MS: usize = 13;
     pub(super) const LAST_ACK_RECEIVED_MS: usize = 14;
+    pub(super) const RTT_US: usize = 17;
+    pub(super) const ADVERTISED_MSS: usize = 21;
+    pub(super) const RECEIVER_RTT_US: usize = 23;
     pub(super) const NOT_SENT_BYTES: usize = 36;
     pub(super) const MIN_RTT_US: usize = 37;
 }
@@ -160,7 +164,7 @@ impl PeerClose {
 
 /// What the kernel knows of the path to a peer, and of the data on it.
 pub(crate) struct TransferInfo {
-    pub(crate) least_round_trip: Duration,
+    pub(crate) path: SenderPath,
     /// Bytes in the send buffer that have never been sent.
     pub(crate) unsent: usize,
 }
@@ -169,7 +173,12 @@ impl TransferInfo {
     pub(crate) fn of(socket: impl AsFd) -> io::Result<Self> {
         let info = read(socket, TcpTransfer, KernelSupport::get().has_transfer)?;
         Ok(Self {
-            least_round_trip: micros(info[field::MIN_RTT_US]),
+            path: SenderPath {
+                least: micros(info[field::MIN_RTT_US]),
+                smoothed: micros(info[field::RTT_US]),
+                receiving: micros(info[field::RECEIVER_RTT_US]),
+                segment_bytes: info[field::ADVERTISED_MSS] as usize,
+            },
             unsent: info[field::NOT_SENT_BYTES] as usize,
         })
     }

@@ -9,25 +9,21 @@ use rustix::net::sockopt::{set_socket_recv_buffer_size, set_tcp_quickack};
 use socket2::SockRef;
 use std::io;
 use std::os::fd::AsFd;
-use std::time::Duration;
 
-/// The receive buffer is bounded only for peers whose least round trip is shorter. For them the default allows 100 MB/s or more, and the
-/// kernel would grow the buffer to many megabytes. A distant peer needs those, and a bound cannot be lifted again reliably.
-const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
-
-/// Size of the receive buffer in sixteenths of `socket_buffer`; the kernel adds as much again for its own bookkeeping.
-const RECEIVED_PARTS: usize = 13;
-
-/// For connections with bulk transfers.
-pub(super) fn bound_kernel_buffers(socket: impl AsFd, bytes: usize) -> io::Result<()> {
-    bound_unsent(&socket, bytes)?;
-    if TransferInfo::of(&socket)?.least_round_trip < NEAR_ROUND_TRIP {
-        let received = bytes / 16 * RECEIVED_PARTS;
-        set_socket_recv_buffer_size(&socket, received)?;
-        // A fixed buffer ends the kernel's tuning, and the window would stay as small as it is now.
-        setsockopt(&socket, options::WindowClamp, &received)?;
-    }
-    Ok(())
+/// Bounds the receive buffer by `socket_buffer`. `false`: the peer is not known to be near, and nothing has changed.
+pub(super) fn bound_received(
+    socket: impl AsFd,
+    socket_buffer: usize,
+    is_client: bool,
+) -> io::Result<bool> {
+    let path = TransferInfo::of(&socket)?.path;
+    let Some(bytes) = path.receive_buffer(socket_buffer, is_client) else {
+        return Ok(false);
+    };
+    set_socket_recv_buffer_size(&socket, bytes)?;
+    // A fixed buffer ends the kernel's tuning, and the window would stay as small as it is now.
+    setsockopt(&socket, options::WindowClamp, &bytes)?;
+    Ok(true)
 }
 
 /// How many bytes a write could pass to the kernel now, at least. `unsent_max` is the socket's limit from [`bound_unsent`].
@@ -75,9 +71,9 @@ mod tests {
     fn the_receive_buffer_is_bounded_only_for_a_peer_that_is_known_to_be_near() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let is_bounded = |socket: SockRef<'_>| {
-            bound_kernel_buffers(&*socket, 16 * 1024).unwrap();
-            assert_eq!(socket.tcp_notsent_lowat().unwrap(), 16 * 1024);
-            socket.recv_buffer_size().unwrap() == 2 * 13 * 1024
+            let is_bounded = bound_received(&*socket, 256 * 1024, false).unwrap();
+            assert_eq!(socket.recv_buffer_size().unwrap() == 2 * 208 * 1024, is_bounded);
+            is_bounded
         };
         let unconnected = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None);
         assert!(!is_bounded((&unconnected.unwrap()).into()));

@@ -1,0 +1,3 @@
+//! What an instance decides about its sockets, so that a large fleet exhausts no resource of the kernel.
+
+pub mod buffers;
