@@ -64,6 +64,24 @@ async fn a_reset_is_detected_while_the_other_side_does_not_read() {
     drop(stalled);
 }
 
+/// The side that closes first in order keeps its port for a minute.
+#[tokio::test]
+async fn the_reset_of_a_quiet_client_is_passed_on_so_that_its_port_is_free() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start(&[broker.addr()], "", "");
+    for bytes in [0, 2, 50_000] {
+        let (mut client, mut socket) = join(&rig, &broker, Version::V311, 0).await;
+        if bytes > 0 {
+            client.write_all(&vec![0x30; bytes]).await.unwrap();
+            within("the data", socket.read_exact(&mut vec![0; bytes])).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(1100)).await;
+        }
+        reset(client);
+        let end = within("the end", socket.read(&mut [0])).await;
+        assert_eq!(end.unwrap_err().kind(), ErrorKind::ConnectionReset, "{bytes}");
+    }
+}
+
 #[tokio::test]
 async fn data_sent_before_a_reset_reaches_a_broker_that_reads_later() {
     // The reset discards what is still in the client's own kernel.

@@ -100,9 +100,7 @@ impl<P> Session<P> {
             boundaries: position.boundaries(state.is_between_packets),
         };
         let key = guard.connection.waker.key;
-        let mut relay = forward::Relay::new(joined, guard);
-        // The timeouts of the other process may be shorter, and may have nearly run out.
-        relay.enable_keep_alive();
+        let relay = forward::Relay::adopt(joined, guard);
         let session = Self { stage: Stage::Forward(relay), admitted: Some(admitted) };
         Ok((key, session))
     }

@@ -42,7 +42,8 @@ impl Relay {
     }
 
     fn usual_keep_alive(&self) -> Option<TcpKeepalive> {
-        self.keep_alive_s.map(|idle_s| TcpKeepalive::after(Duration::from_secs(idle_s.into())))
+        self.keep_alive_s
+            .map(|idle_s| TcpKeepalive::after(Duration::from_secs(idle_s.get().into())))
     }
 
     /// The keepalive that the broker's socket has while its host is not asked.

@@ -24,6 +24,8 @@ use super::admission::Admission;
 use super::connection::Connection;
 use super::end::{ConnectionEnd, panicked};
 use super::guard::ConnectionGuard;
+use super::kernel::info::TransferInfo;
+use super::kernel::reset_on_close;
 use super::migration::{MigratedConnection, Sockets};
 use buffered::BufferedBytes;
 use dead_peers::DeadPeerWatch;
@@ -36,6 +38,7 @@ use packets::PacketLimiter;
 use phase::Phase;
 use position::{Boundaries, RelayPosition};
 use std::io;
+use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -80,10 +83,12 @@ pub(super) struct Relay {
     slot: Option<Slot>,
     phase: Phase,
     /// Idle seconds before TCP keepalive probes both sides, if it is enabled.
-    keep_alive_s: Option<u16>,
+    keep_alive_s: Option<NonZeroU16>,
     watch: DeadPeerWatch,
     /// The client has sent something since it last received anything. It may wait for an answer even if it has closed its sending side.
     awaits_reply: bool,
+    /// The client has sent nothing after its CONNECT.
+    sent_only_connect: bool,
     leaving: Option<Box<Leaving>>,
     /// Last field: dropping it counts and logs the end.
     guard: ConnectionGuard,
@@ -104,12 +109,21 @@ impl Relay {
             packets: joined.packets,
             slot: Some(joined.slot),
             phase: Phase::Open,
-            keep_alive_s: joined.idle.tcp_keep_alive_s(),
+            keep_alive_s: joined.idle.tcp_keep_alive_s().and_then(NonZeroU16::new),
             watch: DeadPeerWatch::Off,
             awaits_reply: joined.awaits_reply,
+            sent_only_connect: !joined.awaits_reply,
             leaving: None,
             guard,
         }
+    }
+
+    /// Continues a connection of another process.
+    pub(super) fn adopt(joined: JoinedStreams, guard: ConnectionGuard) -> Self {
+        let mut relay = Self { sent_only_connect: false, ..Self::new(joined, guard) };
+        // The timeouts of the other process may be shorter, and may have nearly run out.
+        relay.enable_keep_alive();
+        relay
     }
 
     pub(super) const fn connection(&self) -> &Arc<Connection> {
@@ -183,8 +197,12 @@ impl Relay {
         // The other process would not know that the socket is probing.
         connection.host.stop(broker, self.broker_keep_alive());
         let (disconnect_hint, awaits_reply) = (self.up.disconnect_hint(), self.awaits_reply);
-        let mut state =
-            self.guard.state(position, disconnect_hint, awaits_reply, self.keep_alive_s);
+        let mut state = self.guard.state(
+            position,
+            disconnect_hint,
+            awaits_reply,
+            self.keep_alive_s.map(NonZeroU16::get),
+        );
         state.counts_for = admitted.map(Admission::counts_for).unwrap_or_default();
         let migrated = MigratedConnection {
             state,
@@ -258,6 +276,7 @@ impl Relay {
                     self.record_failure(path.sink_failed(), error);
                 }
                 Poll::Ready(DirectionEvent::SourceFailed(error)) => {
+                    let is_reset = error.kind() == io::ErrorKind::ConnectionReset;
                     self.record_failure(path.source_failed(), error);
                     if path == RelayPath::ToBroker && self.client.is_broken() {
                         // It was sent the reason, and has a moment to read it.
@@ -265,7 +284,7 @@ impl Relay {
                         self.guard.close_after(LINGER);
                     } else if path == RelayPath::ToBroker
                         && self.broker.unsent() == 0
-                        && self.sent_little()
+                        && (is_reset && self.pass_reset_on() || self.sent_little())
                     {
                         // The client is gone, and the broker has everything that it sent.
                         return DriveOutcome::ClientGone;
@@ -273,6 +292,16 @@ impl Relay {
                 }
             }
         }
+    }
+
+    /// Lets the broker's connection end with a reset, as the client's has. `false`: that could lose data, or a planned close has its own end.
+    #[cold]
+    fn pass_reset_on(&self) -> bool {
+        let socket = self.broker.socket();
+        self.leaving.is_none()
+            && TransferInfo::of(socket)
+                .is_ok_and(|info| info.sent.allows_reset(self.sent_only_connect))
+            && reset_on_close(socket).is_ok()
     }
 
     /// The client has violated a packet rule. It is sent the reason and has a moment to read it; its broker only sees a close.
@@ -320,6 +349,7 @@ impl Relay {
         let polled = direction.poll(path, source, sink, conditions, env);
         if direction.take_moved() {
             self.awaits_reply = path == RelayPath::ToBroker;
+            self.sent_only_connect &= path != RelayPath::ToBroker;
         }
         let direction = match path {
             RelayPath::ToBroker => &self.up,

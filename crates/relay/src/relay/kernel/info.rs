@@ -13,6 +13,7 @@ use std::panic::{self, UnwindSafe};
 use std::sync::LazyLock;
 use std::time::Duration;
 use tidegate_tier::closing::down::{HostReading, Unacknowledged};
+use tidegate_tier::sockets::SentData;
 use tidegate_tier::sockets::buffers::SenderPath;
 
 /// Positions in `struct tcp_info` (linux/tcp.h), in words of 32 bits.
@@ -20,6 +21,7 @@ mod field {
     /// Four bytes: state, congestion state, retransmissions, probes.
     pub(super) const COUNTS: usize = 0;
     pub(super) const RTO_US: usize = 2;
+    pub(super) const UNACKNOWLEDGED: usize = 6;
     pub(super) const LAST_DATA_SENT_MS: usize = 11;
     pub(super) const LAST_DATA_RECEIVED_MS: usize = 13;
     pub(super) const LAST_ACK_RECEIVED_MS: usize = 14;
@@ -85,7 +87,7 @@ impl KernelSupport {
         }
         if !self.has_transfer {
             tidegate_runtime::warn!(
-                "this kernel lacks the TCP_INFO of Linux 4.6: socket_buffer bounds no receive buffer"
+                "this kernel lacks the TCP_INFO of Linux 4.6: socket_buffer bounds no receive buffer, and a reset leaves its port in TIME_WAIT"
             );
         }
         if !self.has_memory {
@@ -165,6 +167,7 @@ impl PeerClose {
 /// What the kernel knows of the path to a peer, and of the data on it.
 pub(crate) struct TransferInfo {
     pub(crate) path: SenderPath,
+    pub(crate) sent: SentData,
     /// Bytes in the send buffer that have never been sent.
     pub(crate) unsent: usize,
 }
@@ -178,6 +181,11 @@ impl TransferInfo {
                 smoothed: micros(info[field::RTT_US]),
                 receiving: micros(info[field::RECEIVER_RTT_US]),
                 segment_bytes: info[field::ADVERTISED_MSS] as usize,
+            },
+            sent: SentData {
+                is_acknowledged: info[field::UNACKNOWLEDGED] == 0
+                    && info[field::NOT_SENT_BYTES] == 0,
+                age: millis(info[field::LAST_DATA_SENT_MS]),
             },
             unsent: info[field::NOT_SENT_BYTES] as usize,
         })

@@ -9,6 +9,7 @@ use rustix::net::sockopt::{set_socket_recv_buffer_size, set_tcp_quickack};
 use socket2::SockRef;
 use std::io;
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 /// Bounds the receive buffer by `socket_buffer`. `false`: the peer is not known to be near, and nothing has changed.
 pub(super) fn bound_received(
@@ -47,6 +48,11 @@ mod options {
     pub(super) struct WindowClamp;
 
     setsockopt_impl!(WindowClamp, libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, usize, SetUsize);
+}
+
+/// Makes the close of the socket a reset, which frees its buffers and its port at once.
+pub(super) fn reset_on_close(socket: impl AsFd) -> io::Result<()> {
+    SockRef::from(&socket).set_linger(Some(Duration::ZERO))
 }
 
 /// Sends the ACK now instead of with the next data.
