@@ -122,6 +122,31 @@ async fn a_sleeping_device_stays_connected_on_every_kind_of_listener() {
     assert_connected(&mut tls, PINGREQ, &mut tls_socket).await;
 }
 
+/// The kernel probes the first 256 connections by itself, and would wait ten minutes with the others.
+#[tokio::test]
+async fn a_large_instance_finds_dead_peers_on_both_sides_and_keeps_quiet_and_sleeping_ones() {
+    if machine::lacks_socket_filters() {
+        return;
+    }
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], "", "");
+    let mut quiet = Vec::new();
+    for _ in 0..400 {
+        quiet.push(join(&rig, &broker, Version::V311, 0).await);
+    }
+    let sleeping = join(&rig, &broker, Version::V311, 1200).await;
+    fall_asleep(&sleeping.0);
+    let (mut deserted, dead_broker) = join(&rig, &broker, Version::V311, 1200).await;
+    fall_asleep(&dead_broker);
+
+    wait_for_the_usual_timeouts(&rig, &broker).await;
+    assert_closed(&mut deserted).await;
+    wake_up(&sleeping.0);
+    for (mut client, mut socket) in quiet.into_iter().chain([sleeping]) {
+        assert_connected(&mut client, PINGREQ, &mut socket).await;
+    }
+}
+
 #[tokio::test]
 async fn a_message_waits_for_a_sleeping_device() {
     if machine::lacks_socket_filters() {

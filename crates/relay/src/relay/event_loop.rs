@@ -7,6 +7,7 @@
 
 use super::admission::Admission;
 use super::inbox::{self, AcceptedConnection, Work, WorkerInbox};
+use super::keepalive_pacer::KeepalivePacer;
 use super::session::Session;
 use super::ticker::Ticker;
 use super::worker_clock::WorkerClock;
@@ -184,11 +185,19 @@ impl<P: Admission + 'static> EventLoop<P> {
             // Thousands may be ordered to close at once.
             if joined.and_then(Session::connection).is_some_and(|one| !one.has_close_order()) {
                 self.poll_woken(key);
+            } else if key == KeepalivePacer::KEY {
+                self.start_probes();
             } else {
                 self.defer(key);
             }
         }
         self.scheduled = scheduled;
+    }
+
+    #[cold]
+    fn start_probes(&self) {
+        let pacer = &self.inbox.registry().keepalive;
+        pacer.run_batch(|key, side| self.session(key)?.relay()?.take_keep_alive_turn(side));
     }
 
     fn defer(&mut self, key: u32) {

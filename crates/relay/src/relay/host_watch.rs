@@ -1,10 +1,10 @@
 //! Asks the host of a broker that is down whether it is still there, on one connection.
 //!
-//! The closer asks, the connection's worker looks at the socket, and the closer reads the result. The kernel does the probing, so a busy
+//! The closer asks, the connection's worker looks at the socket, and the closer reads the result. The kernel counts the probes, so a busy
 //! worker cannot make a host look silent. `tidegate_tier::closing::down` has the rule.
 
 use super::kernel::info::host_reading;
-use super::kernel::keepalive::{TcpKeepalive, set_probes};
+use super::kernel::keepalive::{ProbeStarter, TcpKeepalive, set_probes};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::time::Duration;
@@ -39,14 +39,19 @@ impl HostWatch {
     }
 
     /// Does what the closer has requested. `usual` is the keepalive of the broker's socket while nobody asks.
-    pub(super) fn serve(&self, socket: impl AsFd, usual: Option<TcpKeepalive>) {
+    pub(super) fn serve(
+        &self,
+        socket: impl AsFd,
+        usual: Option<TcpKeepalive>,
+        starter: ProbeStarter,
+    ) {
         let grace_s = self.grace_s.load(Relaxed);
         if grace_s == 0 {
-            return self.stop(socket, usual);
+            return self.stop(socket, usual, starter);
         }
         if self.probing_grace_s() != grace_s {
             self.probing.store(grace_s, Relaxed);
-            self.resume(&socket, usual);
+            self.resume(&socket, usual, starter);
         }
         // If the socket has failed, the next read reports it.
         if let Ok(reading) = host_reading(&socket) {
@@ -64,17 +69,35 @@ impl HostWatch {
         self.probing.load(Relaxed) & !SILENT
     }
 
+    /// The keepalive that is in force for the broker's socket.
+    pub(super) fn keepalive(&self, usual: Option<TcpKeepalive>) -> Option<TcpKeepalive> {
+        probing(self.probing_grace_s())
+            .map(|probing| TcpKeepalive::of_host(probing, usual))
+            .or(usual)
+    }
+
     /// Goes on probing after the socket's keepalive has been set for another reason.
-    pub(super) fn resume(&self, socket: impl AsFd, usual: Option<TcpKeepalive>) {
+    pub(super) fn resume(
+        &self,
+        socket: impl AsFd,
+        usual: Option<TcpKeepalive>,
+        starter: ProbeStarter,
+    ) {
         if let Some(probing) = probing(self.probing_grace_s()) {
-            let _failed = set_probes(socket, Some(TcpKeepalive::of_host(probing, usual)));
+            let keepalive = TcpKeepalive::of_host(probing, usual).started_by(starter);
+            let _failed = set_probes(socket, Some(keepalive));
         }
     }
 
     /// Gives the socket its usual keepalive again.
-    pub(super) fn stop(&self, socket: impl AsFd, usual: Option<TcpKeepalive>) {
+    pub(super) fn stop(
+        &self,
+        socket: impl AsFd,
+        usual: Option<TcpKeepalive>,
+        starter: ProbeStarter,
+    ) {
         if self.probing_grace_s() > 0 {
-            let _failed = set_probes(socket, usual);
+            let _failed = set_probes(socket, usual.map(|usual| usual.started_by(starter)));
         }
         self.reset();
     }
@@ -110,13 +133,13 @@ mod tests {
             let before = options();
             let watch = HostWatch::default();
             watch.set_grace(Some(Duration::from_secs(10)));
-            watch.serve(&socket, usual);
+            watch.serve(&socket, usual, ProbeStarter::Kernel);
             assert_eq!(options(), (Some((3, 127)), before.1));
             watch.set_grace(Some(Duration::from_secs(3600)));
-            watch.serve(&socket, usual);
+            watch.serve(&socket, usual, ProbeStarter::Kernel);
             assert_eq!(options().0, Some((if usual.is_some() { 60 } else { 1200 }, 127)));
             watch.set_grace(None);
-            watch.serve(&socket, usual);
+            watch.serve(&socket, usual, ProbeStarter::Kernel);
             assert_eq!(options(), before);
         }
     }

@@ -23,6 +23,7 @@ mod guard;
 mod host_watch;
 mod identity;
 mod inbox;
+mod keepalive_pacer;
 mod kernel;
 mod migration;
 pub mod refusals;

@@ -4,6 +4,7 @@ use super::connection::{Connection, ConnectionOrigin};
 use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView, ViewTime};
 use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQueue};
 use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
+use super::keepalive_pacer::KeepalivePacer;
 use super::kernel::info::KernelSupport;
 use super::migration::{MigratedConnection, MigrationGuard};
 use super::ticker::NEVER;
@@ -40,6 +41,7 @@ pub struct ConnectionRegistry {
     /// The process that takes over connections can continue inside packets and frames.
     supports_positions: AtomicBool,
     reactor: Arc<Reactor>,
+    pub(super) keepalive: KeepalivePacer,
     buffers: Arc<BufferBudget>,
     /// Clients that this worker refused.
     refused: Mutex<RefusalTable>,
@@ -89,7 +91,8 @@ impl ConnectionRegistry {
     /// Creates an empty registry. All workers of the instance share `buffers`. Fails if the system has no descriptor for a reactor.
     pub fn new(buffers: Arc<BufferBudget>) -> io::Result<Self> {
         // At the start, while there are descriptors.
-        KernelSupport::get();
+        let kernel = KernelSupport::get();
+        let reactor = Arc::new(Reactor::new()?);
         Ok(Self {
             table: Mutex::new(Table {
                 connections: Slab::new(),
@@ -106,7 +109,8 @@ impl ConnectionRegistry {
             first_check: AtomicU32::new(NEVER),
             is_leaving: AtomicBool::new(false),
             supports_positions: AtomicBool::new(false),
-            reactor: Arc::new(Reactor::new()?),
+            keepalive: KeepalivePacer::new(Arc::clone(&reactor), buffers.workers(), kernel),
+            reactor,
             buffers,
             refused: Mutex::new(RefusalTable::new(fastrand::u64(..), Instant::now().into_std())),
             busiest: Mutex::new(BusiestClients::new(fastrand::u64(..), Instant::now().into_std())),

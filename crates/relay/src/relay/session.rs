@@ -119,6 +119,14 @@ impl<P> Session<P> {
         matches!(self.stage, Stage::Forward(_))
     }
 
+    /// `None` unless it is joined.
+    pub(super) const fn relay(&self) -> Option<&forward::Relay> {
+        match &self.stage {
+            Stage::Forward(relay) => Some(relay),
+            Stage::SetUp(..) | Stage::Over => None,
+        }
+    }
+
     /// Ends it with an internal error.
     pub(super) fn fail(&mut self) {
         if let Stage::Forward(relay) = &mut self.stage {

@@ -3,6 +3,7 @@
 //! Its operations take no waker, because the event loop polls a connection for every event of its sockets.
 
 use super::connection::Connection;
+use super::kernel::keepalive::ProbeStarter;
 use crate::reactor::readiness::SocketReadiness;
 use crate::reactor::{EventToken, Side};
 use rustix::io::Errno;
@@ -83,7 +84,7 @@ impl Socket {
     /// Serves the host watch of a client that waits for its broker's answer on this socket.
     pub(crate) fn watch_host(&self) {
         if self.side == Side::Broker && self.connection.take_host_request() {
-            self.connection.host.serve(self, None);
+            self.connection.host.serve(self, None, ProbeStarter::Kernel);
         }
     }
 

@@ -7,7 +7,7 @@
 //! between members); `clients`, `faults`, `invariants`, `links`. Then the tests: `scenarios` (the acceptance numbers of the design),
 //! `storms`, `bans`, `wills`, `slowness`, `zones`, `floor` (generated arrivals, beside other balancers) and `fuzz` (random faults). `name`
 //! has a model of its own, with resolvers, and so has `hellos`, the storm of impatient TLS clients. `routing` has generated
-//! splits of the brokers' cluster.
+//! splits of the brokers' cluster, and `keepalive` the probes of a quiet fleet.
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test -p tidegate-tier --test sim fuzz` replays one seed; `TIDEGATE_SIM_SEEDS=5000` runs more seeds, and
 //! `TIDEGATE_SIM_FROM=100000` other ones.
@@ -22,6 +22,7 @@ mod fuzz;
 mod hellos;
 mod instance;
 mod invariants;
+mod keepalive;
 mod links;
 mod messaging;
 mod name;

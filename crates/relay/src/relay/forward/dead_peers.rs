@@ -4,13 +4,15 @@
 //! `slow_timeout` close no client before that has run out. Values that the operator has set apply as they are.
 
 use super::{Relay, idle};
+use crate::reactor::Side;
 use crate::relay::admission::Admission;
 use crate::relay::end::ConnectionEnd;
-use crate::relay::kernel::keepalive::{TcpKeepalive, clear_long_user_timeout};
+use crate::relay::kernel::keepalive::{ProbeStarter, TcpKeepalive, clear_long_user_timeout};
 use crate::relay::settings::Settings;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
+use tidegate_tier::sockets::keepalive::KeepaliveTurn;
 
 /// A client that has taken nothing for this long is shown to operators.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
@@ -29,26 +31,66 @@ pub(super) enum DeadPeerWatch {
 impl Relay {
     /// Sets the kernel's timeouts of both sides. Until then the client's socket has those of the listener, or of the process that it came
     /// from.
-    pub(crate) fn enable_keep_alive(&mut self) {
-        self.watch = DeadPeerWatch::Kernel;
-        let Some(usual) = self.usual_keep_alive() else {
+    pub(super) fn enable_keep_alive(&mut self) {
+        let before = std::mem::replace(&mut self.watch, DeadPeerWatch::Kernel);
+        let (Some(of_client), Some(usual)) = (self.client_keep_alive(), self.usual_keep_alive())
+        else {
             return;
         };
-        let silence =
-            silence_despite_probes(&self.guard.context.settings, self.mqtt_keep_alive_s());
-        self.client.keep_alive(silence.map_or(usual, |silence| usual.allowing(silence)));
-        self.broker.keep_alive(usual);
-        self.guard.connection.host.resume(self.broker.socket(), Some(usual));
+        let starter = self.probe_starter();
+        self.client.keep_alive(of_client.started_by(starter));
+        self.broker.keep_alive(usual.started_by(starter));
+        self.guard.connection.host.resume(self.broker.socket(), Some(usual), starter);
+        if before == DeadPeerWatch::Off {
+            self.schedule_turn(Side::Client);
+            self.schedule_turn(Side::Broker);
+        }
     }
 
-    fn usual_keep_alive(&self) -> Option<TcpKeepalive> {
-        self.keep_alive_s
-            .map(|idle_s| TcpKeepalive::after(Duration::from_secs(idle_s.get().into())))
+    /// Does what the closer has requested of the broker's host.
+    pub(super) fn serve_host_watch(&self) {
+        let host = &self.guard.connection.host;
+        let usual = self.usual_keep_alive();
+        let before = host.keepalive(usual);
+        host.serve(self.broker.socket(), usual, self.probe_starter());
+        if host.keepalive(usual) != before {
+            self.schedule_turn(Side::Broker);
+        }
+    }
+
+    /// Starts the probe of one side if it is due. `None`: this side needs no further turn.
+    pub(crate) fn take_keep_alive_turn(&self, side: Side) -> Option<KeepaliveTurn> {
+        let (stream, mut keepalive) = match side {
+            Side::Client => (&self.client, self.client_keep_alive()?),
+            Side::Broker => {
+                (&self.broker, self.guard.connection.host.keepalive(self.usual_keep_alive())?)
+            }
+        };
+        if self.watch == DeadPeerWatch::Userspace {
+            keepalive = keepalive.without_user_timeout();
+        }
+        keepalive.take_turn(stream.socket()).ok()
+    }
+
+    fn schedule_turn(&self, side: Side) {
+        self.guard.context.registry.keepalive.schedule(self.guard.connection.waker.key, side);
+    }
+
+    pub(super) fn probe_starter(&self) -> ProbeStarter {
+        self.guard.context.registry.keepalive.starter(self.guard.connection.waker.key)
     }
 
     /// The keepalive that the broker's socket has while its host is not asked.
-    pub(super) fn broker_keep_alive(&self) -> Option<TcpKeepalive> {
-        self.usual_keep_alive().filter(|_| self.watch != DeadPeerWatch::Off)
+    pub(super) fn usual_keep_alive(&self) -> Option<TcpKeepalive> {
+        let idle_s = self.keep_alive_s.filter(|_| self.watch != DeadPeerWatch::Off)?;
+        Some(TcpKeepalive::after(Duration::from_secs(idle_s.get().into())))
+    }
+
+    fn client_keep_alive(&self) -> Option<TcpKeepalive> {
+        let usual = self.usual_keep_alive()?;
+        let silence =
+            silence_despite_probes(&self.guard.context.settings, self.mqtt_keep_alive_s());
+        Some(silence.map_or(usual, |silence| usual.allowing(silence)))
     }
 
     /// The connection has ended, so the kernel need not wait for the client's keep-alive any longer.

@@ -195,7 +195,7 @@ impl Relay {
             return false;
         };
         // The other process would not know that the socket is probing.
-        connection.host.stop(broker, self.broker_keep_alive());
+        connection.host.stop(broker, self.usual_keep_alive(), self.probe_starter());
         let (disconnect_hint, awaits_reply) = (self.up.disconnect_hint(), self.awaits_reply);
         let mut state = self.guard.state(
             position,
@@ -456,7 +456,7 @@ impl Relay {
             });
         }
         if self.guard.connection.take_host_request() {
-            self.guard.connection.host.serve(self.broker.socket(), self.broker_keep_alive());
+            self.serve_host_watch();
         }
         // While the broker is slow or the client has sent too much, the client's answers are not read.
         let is_reading = self.broker.unsent() == 0 && !self.is_paused();

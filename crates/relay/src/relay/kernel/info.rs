@@ -82,7 +82,7 @@ impl KernelSupport {
     fn warn(self) {
         if !self.has_times {
             tidegate_runtime::warn!(
-                "this kernel reports no times in TCP_INFO: on_down closes no connection"
+                "this kernel reports no times in TCP_INFO: on_down closes no connection, and TCP keepalive probes are not paced"
             );
         }
         if !self.has_transfer {

@@ -1,5 +1,6 @@
 //! The socket options of TCP keepalive: when a peer is probed, and when the kernel gives up on it.
 
+use super::info::host_reading;
 use rustix::net::sockopt::{
     set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl,
     set_tcp_user_timeout, tcp_user_timeout,
@@ -8,9 +9,10 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 use tidegate_tier::closing::down::HostProbing;
+use tidegate_tier::sockets::keepalive::{KeepaliveTiming, KeepaliveTurn, PROBES};
 
-/// Unacknowledged keepalive probes after which a peer counts as dead.
-const PROBES: u32 = 3;
+/// How far the kernel's own times lie behind those of a paced socket. They only run out if the process stands still.
+const KERNEL_DELAY: Duration = Duration::from_secs(600);
 
 /// The most that Linux accepts (include/net/tcp.h, `MAX_TCP_KEEPCNT`).
 const PROBES_MAX: u32 = 127;
@@ -20,6 +22,14 @@ const IDLE_MAX: Duration = Duration::from_secs(32_767);
 
 /// Without a user timeout, Linux retransmits for at least this long (`tcp_retries2` of 15: 924 s).
 const RETRANSMISSION_TIME: Duration = Duration::from_secs(900);
+
+/// Who starts the probes of a socket. [`tidegate_tier::sockets::keepalive`] says why the kernel cannot do it for all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProbeStarter {
+    Kernel,
+    /// By [`TcpKeepalive::take_turn`].
+    Worker,
+}
 
 /// When the kernel probes a peer, and when it gives up on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,20 +79,57 @@ impl TcpKeepalive {
             idle: usual.map_or(Duration::MAX, |usual| usual.idle).min(probing.idle()),
             interval: usual.map_or(Duration::MAX, |usual| usual.interval).min(probing.interval()),
             probes: PROBES_MAX,
-            user_timeout: Duration::ZERO,
+            user_timeout: usual.map_or(Duration::ZERO, |usual| usual.user_timeout),
         }
+    }
+
+    /// The options for a socket whose probes `starter` starts.
+    pub(crate) fn started_by(self, starter: ProbeStarter) -> Self {
+        match starter {
+            ProbeStarter::Kernel => self,
+            ProbeStarter::Worker => Self {
+                idle: (self.idle + KERNEL_DELAY).min(IDLE_MAX),
+                interval: (self.interval + KERNEL_DELAY).min(IDLE_MAX),
+                ..self
+            },
+        }
+    }
+
+    /// For [`Self::take_turn`] after [`clear_user_timeout`], which it must not undo.
+    pub(crate) const fn without_user_timeout(self) -> Self {
+        Self { user_timeout: Duration::ZERO, ..self }
+    }
+
+    /// Starts a probe if one is due. The kernel still counts the probes, and gives up in place of one too many.
+    pub(crate) fn take_turn(self, socket: impl AsFd) -> io::Result<KeepaliveTurn> {
+        let Self { idle, interval, user_timeout, .. } = self;
+        let turn = KeepaliveTiming { idle, interval, user_timeout }.turn(host_reading(&socket)?);
+        if !turn.is_probe {
+            set_tcp_keepidle(&socket, self.started_by(ProbeStarter::Worker).idle)?;
+            return Ok(turn);
+        }
+        if !turn.user_timeout.is_zero() {
+            set_user_timeout(&socket, turn.user_timeout)?;
+        }
+        // An idle time that has passed makes the kernel probe at once. It then waits for its long interval, so the next turn comes first.
+        set_tcp_keepidle(&socket, idle)?;
+        Ok(turn)
     }
 
     pub(crate) fn apply(self, socket: impl AsFd) -> io::Result<()> {
         set_socket_keepalive(&socket, true)?;
         // The limits first: a new idle time that has passed already makes the kernel check them at once.
-        let user_timeout_ms = i32::try_from(self.user_timeout.as_millis()).unwrap_or(i32::MAX);
         set_tcp_keepcnt(&socket, self.probes)?;
-        set_tcp_user_timeout(&socket, user_timeout_ms.unsigned_abs())?;
+        set_user_timeout(&socket, self.user_timeout)?;
         set_tcp_keepintvl(&socket, self.interval)?;
         set_tcp_keepidle(&socket, self.idle)?;
         Ok(())
     }
+}
+
+fn set_user_timeout(socket: impl AsFd, timeout: Duration) -> io::Result<()> {
+    let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
+    Ok(set_tcp_user_timeout(socket, timeout_ms.unsigned_abs())?)
 }
 
 /// Changes when the kernel probes, or turns that off. The user timeout stays as it is.
@@ -99,9 +146,10 @@ pub(crate) fn set_probes(socket: impl AsFd, keepalive: Option<TcpKeepalive>) -> 
     Ok(())
 }
 
-/// Probes the peer after `idle`, and closes the connection if it answers nothing for one and a half times as long.
+/// For a listener. Its connections are closed if they acknowledge no data for one and a half times `idle`. Their probes begin when their
+/// worker first checks them, after `idle`.
 pub fn keep_alive(socket: impl AsFd, idle: Duration) -> io::Result<()> {
-    TcpKeepalive::after(idle).apply(socket)
+    TcpKeepalive::after(idle).started_by(ProbeStarter::Worker).apply(socket)
 }
 
 /// For a socket that is about to be closed. A user timeout also applies after that, in place of the kernel's limit of about 100 s
