@@ -40,7 +40,7 @@ pub enum CloseReason {
     #[strum(message = "one side closed, the other did not")]
     #[strum(props(remedy = "nothing"))]
     HalfClosedTimeout,
-    /// One side read no data for `slow_timeout`, or `limits.buffers_max` was used up and this one was slow for longest.
+    /// One side read no data for `slow_timeout`, or the data that waited for it did not fit into `limits.buffers_max` or `limits.memory`.
     #[strum(
         message = "one side read too slowly",
         props(

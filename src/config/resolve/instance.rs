@@ -243,8 +243,9 @@ pub(super) fn limits(table: &ConfigTable<'_>) -> LimitSettings {
     let memory = table.key(
         "memory",
         ValueType::shown(TEXT, memory, format_memory).or(default.memory),
-        "Memory use above which new clients are refused, so that the kernel does not kill the process. A percentage of the lowest limit \
-         of the cgroup and the host, a size below that limit, or \"off\". docs/storms-and-bans.md says what counts.",
+        "Memory use above which new clients are refused and the connections with the largest buffers are closed, so that the kernel does \
+         not kill the process. A percentage of the lowest limit of the cgroup and the host, a size below that limit, or \"off\". \
+         docs/storms-and-bans.md says what counts.",
     );
     LimitSettings { max_connections, handshakes_max, buffers_max, memory }
 }

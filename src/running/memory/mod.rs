@@ -1,7 +1,11 @@
-//! Refuses new clients above `limits.memory`, so that the kernel does not kill the process and existing connections survive.
+//! Keeps the instance near `limits.memory`, so that the kernel does not kill the process and idle connections survive.
+//!
+//! Above the limit, new clients are refused. [`tidegate_tier::sockets::memory`] decides what happens to the buffers of connected ones.
 
+mod buffers;
 mod source;
 
+pub(crate) use buffers::BufferWatch;
 pub(crate) use source::MemoryObstacle;
 
 use super::active_config::ConfigReceiver;
@@ -13,12 +17,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_relay::listener::{ConnectionLimit, MemoryMax};
 use tidegate_runtime::timers::sleep_about;
+use tidegate_tier::sockets::memory::MemoryUse;
 
 /// The polling interval, and the one above half of the limit. A storm of handshakes takes some hundred megabytes per second.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL_NEAR_LIMIT: Duration = Duration::from_millis(100);
 
-/// The interval far from the limit while no clients come, because a reading opens a dozen files. The first client causes a reading.
+/// The interval far from the limit while no clients come, because a reading opens a dozen files. The first client causes a reading, and so
+/// does much traffic.
 const POLL_INTERVAL_WITHOUT_CLIENTS: Duration = Duration::from_secs(5);
 
 /// More than a client takes in its TLS handshake, with its sockets. Memory is read again as soon as so many clients have come that they
@@ -36,6 +42,8 @@ pub(crate) struct Memory {
     used: AtomicU64,
     /// 0: no limit.
     max: AtomicU64,
+    /// The last reading, without the buffers of the process. `None`: there is no limit, or it was unreadable.
+    reading: Mutex<Option<MemoryUse>>,
     /// What the last check has found, so that it is logged once.
     obstacle: Mutex<Option<MemoryObstacle>>,
 }
@@ -58,6 +66,7 @@ impl Memory {
         self: Arc<Self>,
         mut active_config: ConfigReceiver,
         connection_limit: Arc<ConnectionLimit>,
+        mut buffers: BufferWatch,
     ) {
         let mut pace = ReadingPace { interval: POLL_INTERVAL, clients: 0 };
         loop {
@@ -66,9 +75,16 @@ impl Memory {
             let have_clients_come = connection_limit.clients_until_reading() != pace.clients;
             pace = self.pace(interval, have_clients_come);
             connection_limit.set_clients_until_reading(pace.clients);
+            let reading = *self.reading.lock();
+            let read_again = || {
+                self.check(configured, &connection_limit, read_text);
+                *self.reading.lock()
+            };
+            buffers.act_on(reading, read_again).await;
             tokio::select! {
                 biased;
                 () = connection_limit.memory_reading_due() => {}
+                () = buffers.reading_due() => {}
                 Ok(()) = active_config.changed() => {}
                 () = sleep_about(pace.interval) => {}
             }
@@ -101,7 +117,7 @@ impl Memory {
         let max = source.as_ref().and_then(|source| source.max(configured));
         let replacement = source.as_ref().and_then(|source| source.replacement(configured));
         let is_configured = source.is_some();
-        let used = max.and(source).and_then(|source| {
+        let used = max.and(source.as_ref()).and_then(|source| {
             // Without a cgroup, operators have chosen their sizes for the process alone.
             let has_sockets =
                 source.cgroup.is_some() || matches!(configured, MemoryMax::Percent(_));
@@ -110,11 +126,15 @@ impl Memory {
         let is_unreadable = is_configured && used.is_none();
         self.log_obstacle(is_unreadable.then_some(MemoryObstacle::Unreadable).or(replacement));
         self.max.store(max.unwrap_or(0), Relaxed);
-        let (Some(max), Some(used)) = (max, used) else {
+        let (Some(source), Some(max), Some(used)) = (source, max, used) else {
+            *self.reading.lock() = None;
             connection_limit.set_memory_short(false);
             return POLL_INTERVAL;
         };
         self.used.store(used, Relaxed);
+        let buffers = source.socket_buffers(&read).unwrap_or(0);
+        let fatal = source.limit.unwrap_or(u64::MAX);
+        *self.reading.lock() = Some(MemoryUse { used, buffers, max, fatal });
         let is_short = if connection_limit.is_memory_short() {
             used as f64 > max as f64 * RESUME_BELOW
         } else {

@@ -156,6 +156,12 @@ impl MemorySource {
         let free_slab = slab.saturating_sub(connections * PINNED_SLAB_BYTES_PER_CONNECTION);
         Some(caches.chain([free_slab]).fold(used, u64::saturating_sub))
     }
+
+    /// The part of [`Self::used`] that is socket buffers. Only cgroup v2 counts them towards its limit; elsewhere `tcp_mem` bounds them.
+    pub(super) fn socket_buffers(&self, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+        let (_, folder) = self.cgroup.as_ref().filter(|(files, _)| **files == V2)?;
+        statistic(&read(&folder.join("memory.stat"))?, "sock ")
+    }
 }
 
 fn statistic(all: &str, key: &str) -> Option<u64> {

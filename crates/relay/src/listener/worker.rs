@@ -6,10 +6,12 @@ use super::limits::ListenerLimits;
 use crate::relay::{
     AdoptedConnection, ConnectionRegistry, EventLoop, MigratedConnection, WorkerClock,
 };
+use futures_util::future::join_all;
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use tidegate_tier::sockets::memory::{BufferHolder, MemoryUse, holders_to_close};
 use tokio_util::sync::CancellationToken;
 
 /// The shared state of one worker.
@@ -74,6 +76,27 @@ impl Workers {
                 }
             }));
         }
+    }
+
+    /// Closes the connections with the largest buffers, as far as memory requires it, and returns their number. The memory is read after
+    /// the search, which takes a while.
+    pub async fn close_largest_holders(&self, read: impl FnOnce() -> Option<MemoryUse>) -> usize {
+        let inboxes = (0..self.inboxes.len()).map(|worker| self.inboxes.of(worker));
+        let found = join_all(inboxes.clone().map(|inbox| inbox.buffer_holders())).await;
+        let holders = found.into_iter().enumerate().flat_map(|(worker, holders)| {
+            holders.into_iter().map(move |BufferHolder { connection, bytes, is_quick }| {
+                BufferHolder { connection: (worker, connection), bytes, is_quick }
+            })
+        });
+        let chosen =
+            read().map_or_else(Vec::new, |memory| holders_to_close(holders.collect(), memory));
+        let count = chosen.len();
+        let mut by_worker: Vec<_> = inboxes.clone().map(|_| Vec::new()).collect();
+        for (worker, connection) in chosen {
+            by_worker[worker].push(connection);
+        }
+        join_all(inboxes.zip(by_worker).map(|(inbox, chosen)| inbox.shed(chosen))).await;
+        count
     }
 
     /// Moves a migrated connection to the worker with the fewest connections. No limit applies to it.

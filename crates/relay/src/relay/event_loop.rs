@@ -6,8 +6,10 @@
 //! message.
 
 use super::admission::Admission;
+use super::forward::Relay;
 use super::inbox::{self, AcceptedConnection, Work, WorkerInbox};
 use super::keepalive_pacer::KeepalivePacer;
+use super::memory_pressure::HoldingConnection;
 use super::session::Session;
 use super::ticker::Ticker;
 use super::worker_clock::WorkerClock;
@@ -22,6 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Wake as _, Waker};
 use std::time::Duration;
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::storm::{Agenda, Step};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -134,21 +137,36 @@ impl<P: Admission + 'static> EventLoop<P> {
             self.follow_agenda(has_hellos);
         }
         while let Some(work) = self.inbox.pop() {
-            match work {
-                Work::Serve(AcceptedConnection { context, socket, client, admitted }) => {
-                    let (key, session) = Session::new(context, socket, client, admitted);
-                    self.begin(key, session);
-                }
-                Work::Adopt(adopted) => match Session::adopt(*adopted) {
-                    Ok((key, session)) => self.begin(key, session),
-                    Err(error) => {
-                        tidegate_runtime::warn!(%error, "cannot take over a connection from another process");
-                    }
-                },
-                Work::Run(make) => self.spawn(make),
-            }
+            self.take_work(work);
         }
         Ok(())
+    }
+
+    fn take_work(&mut self, work: Work<P>) {
+        match work {
+            Work::Serve(AcceptedConnection { context, socket, client, admitted }) => {
+                let (key, session) = Session::new(context, socket, client, admitted);
+                self.begin(key, session);
+            }
+            Work::Adopt(adopted) => match Session::adopt(*adopted) {
+                Ok((key, session)) => self.begin(key, session),
+                Err(error) => {
+                    tidegate_runtime::warn!(%error, "cannot take over a connection from another process");
+                }
+            },
+            Work::Run(make) => self.spawn(make),
+            Work::FindHolders(reply) => {
+                let relays = self.sessions.iter().flatten().filter_map(|session| session.relay());
+                let _gone = reply.send(relays.filter_map(Relay::buffer_holder).collect());
+            }
+            Work::Shed(connections, reply) => {
+                for HoldingConnection(connection) in connections {
+                    connection.order_close(CloseReason::SlowConsumer);
+                    self.poll(connection.waker.key);
+                }
+                let _gone = reply.send(());
+            }
+        }
     }
 
     fn poll_ready(&mut self) {

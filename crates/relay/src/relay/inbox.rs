@@ -1,6 +1,7 @@
-//! New work for an event loop, from its own thread or another: accepted connections, migrated ones and tasks.
+//! New work for an event loop, from its own thread or another: accepted connections, migrated ones, tasks, and requests to free memory.
 
 use super::context::ListenerContext;
+use super::memory_pressure::HoldingConnection;
 use super::migration::MigratedConnection;
 use super::registry::ConnectionRegistry;
 use crate::reactor::background::Background;
@@ -11,6 +12,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use tidegate_tier::sockets::memory::BufferHolder;
+use tokio::sync::oneshot;
 
 /// An accepted connection.
 #[derive(Debug)]
@@ -46,6 +49,8 @@ pub(super) enum Work<P> {
     Serve(AcceptedConnection<P>),
     Adopt(Box<AdoptedConnection<P>>),
     Run(MakeTask),
+    FindHolders(oneshot::Sender<Vec<BufferHolder<HoldingConnection>>>),
+    Shed(Vec<HoldingConnection>, oneshot::Sender<()>),
 }
 
 /// The queue of new work for one worker.
@@ -90,6 +95,20 @@ impl<P> WorkerInbox<P> {
     /// Adds a task and wakes the worker. If the task panics, so does the event loop.
     pub fn run(&self, task: MakeTask) {
         self.push(Work::Run(task));
+    }
+
+    /// The worker's connections that hold buffers. It stops for about two microseconds for each of its connections.
+    pub async fn buffer_holders(&self) -> Vec<BufferHolder<HoldingConnection>> {
+        let (reply, found) = oneshot::channel();
+        self.push(Work::FindHolders(reply));
+        found.await.unwrap_or_default()
+    }
+
+    /// Closes some of these as slow consumers, and returns when their memory is free.
+    pub async fn shed(&self, connections: Vec<HoldingConnection>) {
+        let (reply, done) = oneshot::channel();
+        self.push(Work::Shed(connections, reply));
+        let _stopped = done.await;
     }
 
     /// Takes the oldest accepted connection after the event loop has ended. Drops tasks and connections from other processes.

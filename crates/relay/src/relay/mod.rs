@@ -25,6 +25,7 @@ mod identity;
 mod inbox;
 mod keepalive_pacer;
 mod kernel;
+mod memory_pressure;
 mod migration;
 pub mod refusals;
 mod registry;
@@ -50,6 +51,7 @@ pub use forward::position::POSITION_LAYOUT;
 pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, WorkerInbox};
 pub use kernel::bound_unsent;
 pub use kernel::keepalive::{disable_keep_alive, keep_alive};
+pub use memory_pressure::{HoldingConnection, MemoryPressure};
 pub use migration::{ConnectionState, MigratedConnection, Sockets};
 pub use registry::{ConnectionRegistry, MigrationSink};
 pub use settings::{

@@ -6,6 +6,7 @@ use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQu
 use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
 use super::keepalive_pacer::KeepalivePacer;
 use super::kernel::info::KernelSupport;
+use super::memory_pressure::WorkerPressure;
 use super::migration::{MigratedConnection, MigrationGuard};
 use super::ticker::NEVER;
 use super::worker_clock::WorkerClock;
@@ -42,6 +43,7 @@ pub struct ConnectionRegistry {
     supports_positions: AtomicBool,
     reactor: Arc<Reactor>,
     pub(super) keepalive: KeepalivePacer,
+    pub(super) pressure: WorkerPressure,
     buffers: Arc<BufferBudget>,
     /// Clients that this worker refused.
     refused: Mutex<RefusalTable>,
@@ -110,6 +112,7 @@ impl ConnectionRegistry {
             is_leaving: AtomicBool::new(false),
             supports_positions: AtomicBool::new(false),
             keepalive: KeepalivePacer::new(Arc::clone(&reactor), buffers.workers(), kernel),
+            pressure: WorkerPressure::new(Arc::clone(buffers.pressure())),
             reactor,
             buffers,
             refused: Mutex::new(RefusalTable::new(fastrand::u64(..), Instant::now().into_std())),

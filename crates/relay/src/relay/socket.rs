@@ -88,6 +88,10 @@ impl Socket {
         }
     }
 
+    pub(crate) const fn side(&self) -> Side {
+        self.side
+    }
+
     pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {
         self.stream.as_fd().try_clone_to_owned()
     }

@@ -9,11 +9,20 @@ const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
 /// Size of the receive buffer in sixteenths of `socket_buffer`; the kernel adds as much again for its own bookkeeping.
 const RECEIVED_PARTS: usize = 13;
 
+/// Gives the 128 KiB with which Linux begins (`tcp_rmem`).
+const INITIAL_RECEIVED_BYTES: usize = 64 * 1024;
+
 /// With a smaller window, the sender waits for a timer before each segment. On loopback a segment has 64 KiB.
 const WINDOW_SEGMENTS_MIN: usize = 3;
 
 /// A new sample moves the smoothed round trip by one such part of the difference (RFC 6298).
 const SMOOTHING_PARTS: u32 = 8;
+
+/// The size of [`BufferBound::Small`].
+pub const SMALL_BYTES: usize = 16 * 1024;
+
+/// What a quick receiver takes in a second. Small buffers allow six times as much from the farthest of the near senders.
+const QUICK_KIB: u16 = 1024;
 
 /// What the kernel knows of the path from a sender.
 #[derive(Clone, Copy, Debug)]
@@ -29,12 +38,9 @@ pub struct SenderPath {
 }
 
 impl SenderPath {
-    /// The size of the receive buffer for this `socket_buffer`. `None`: the peer is not known to be near, so the kernel tunes the buffer.
-    pub fn receive_buffer(self, socket_buffer: usize, is_client: bool) -> Option<usize> {
-        let is_near =
-            self.least < NEAR_ROUND_TRIP && (!is_client || self.is_near_after_handshake());
-        let bytes = socket_buffer / 16 * RECEIVED_PARTS;
-        is_near.then_some(bytes.max(self.segment_bytes * WINDOW_SEGMENTS_MIN))
+    /// Whether the sender is known to be near. For all others, the kernel tunes the receive buffer.
+    pub fn is_near(self, is_client: bool) -> bool {
+        self.least < NEAR_ROUND_TRIP && (!is_client || self.is_near_after_handshake())
     }
 
     /// A client's handshake may have been with a SYN proxy next to this host. Both later estimates only err upwards, so one is enough.
@@ -47,23 +53,105 @@ impl SenderPath {
     }
 }
 
-/// When the buffers of a direction are bounded. Most connections never need more than their initial ones, and save the system calls.
+/// The bound for the buffers of one direction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BufferBound {
+    /// The least value of `socket_buffer`. Data then waits at the sender.
+    Small,
+    /// `socket_buffer`, but the receive buffer does not grow.
+    #[default]
+    Usual,
+    /// `socket_buffer` for both.
+    Large,
+}
+
+impl BufferBound {
+    /// The limit for what the receiver's socket has not sent.
+    pub const fn unsent(self, socket_buffer: usize) -> usize {
+        match self {
+            Self::Small => SMALL_BYTES,
+            Self::Usual | Self::Large => socket_buffer,
+        }
+    }
+
+    /// The size of a near sender's receive buffer.
+    pub fn received(self, socket_buffer: usize, path: SenderPath) -> usize {
+        let bytes = self.unsent(socket_buffer) / 16 * RECEIVED_PARTS;
+        let bytes = if self == Self::Large { bytes } else { bytes.min(INITIAL_RECEIVED_BYTES) };
+        bytes.max(path.segment_bytes * WINDOW_SEGMENTS_MIN)
+    }
+}
+
+/// One read that a direction has forwarded.
+#[derive(Clone, Copy, Debug)]
+pub struct ForwardedRead {
+    /// Its length.
+    pub bytes: usize,
+    /// It has filled the buffer, so the sender probably has more.
+    pub is_full: bool,
+    /// The lowest bits of a clock that counts seconds.
+    pub second: u8,
+    /// See [`super::memory::MemoryUse::is_tight`].
+    pub is_memory_tight: bool,
+}
+
+/// When the buffers of a direction get which bound. Most connections never need more than their initial ones, and save the system calls.
+///
+/// A receiver counts as slow until it has proved quick. The other way round would be too late, because a sender fills large buffers in a
+/// millisecond.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BufferSizing {
-    /// Full reads so far, or `u8::MAX` once there is nothing left to bound.
+    bound: BufferBound,
+    is_near: bool,
     full_reads: u8,
+    /// A leaky bucket of forwarded bytes, which loses [`QUICK_KIB`] in a second and holds three times as much.
+    recent_kib: u16,
+    second: u8,
 }
 
 impl BufferSizing {
-    /// Whether to bound the buffers now. The kernel may need more data to find a sender near, so this is repeated at growing distances.
-    pub const fn record_full_read(&mut self) -> bool {
-        self.full_reads = self.full_reads.saturating_add(1);
-        self.full_reads.is_power_of_two()
+    /// Returns the bound to set now, if any.
+    pub fn record(&mut self, read: ForwardedRead) -> Option<BufferBound> {
+        let kib = u16::try_from(read.bytes.div_ceil(1024)).unwrap_or(u16::MAX);
+        self.recent_kib = self.recent_kib(read.second).saturating_add(kib).min(3 * QUICK_KIB);
+        self.second = read.second;
+        self.full_reads = self.full_reads.saturating_add(read.is_full.into());
+        let bound = match self.bound {
+            _ if self.is_quick(read.second) => BufferBound::Large,
+            _ if read.is_memory_tight => BufferBound::Small,
+            // Shrinking can drop data that is under way, which a receiver of bursts would pay for each time.
+            BufferBound::Large => BufferBound::Large,
+            BufferBound::Small | BufferBound::Usual => BufferBound::Usual,
+        };
+        // The kernel may need more data to find a sender near, so that is asked again at growing distances.
+        let is_due = read.is_full && !self.is_near && self.full_reads.is_power_of_two();
+        (std::mem::replace(&mut self.bound, bound) != bound || is_due).then_some(bound)
     }
 
-    /// The receive buffer has its bound.
-    pub const fn settle(&mut self) {
-        self.full_reads = u8::MAX;
+    /// Whether the bound applies to the receive buffer. Once it does, it always does: otherwise a small buffer might never grow again.
+    pub fn finds_near(&mut self, path: SenderPath, is_client: bool) -> bool {
+        self.is_near |= path.is_near(is_client);
+        self.is_near
+    }
+
+    /// Returns to the usual bound.
+    pub const fn restore(&mut self) {
+        self.bound = BufferBound::Usual;
+    }
+
+    /// The bound in force.
+    pub const fn bound(self) -> BufferBound {
+        self.bound
+    }
+
+    /// Whether the receiver takes about a megabyte in a second, or more.
+    pub fn is_quick(self, second: u8) -> bool {
+        self.recent_kib(second) >= QUICK_KIB
+    }
+
+    fn recent_kib(self, second: u8) -> u16 {
+        let seconds = u16::from(second.wrapping_sub(self.second));
+        self.recent_kib.saturating_sub(seconds.saturating_mul(QUICK_KIB))
     }
 }
 
@@ -91,17 +179,44 @@ mod tests {
             ([20, 20, 200_000], false),
             ([40_000, 40_100, 1000], false),
         ] {
-            let size = path(round_trips_us, 1448).receive_buffer(256 * KIB, true);
-            assert_eq!(size, is_near.then_some(208 * KIB), "{round_trips_us:?}");
+            assert_eq!(path(round_trips_us, 1448).is_near(true), is_near, "{round_trips_us:?}");
         }
-        assert!(path([20, 30_000, 0], 1448).receive_buffer(256 * KIB, false).is_some());
+        assert!(path([20, 30_000, 0], 1448).is_near(false));
     }
 
     #[test]
     fn a_window_has_room_for_three_segments() {
         for (segment_bytes, expected) in [(1448, 13 * KIB), (8948, 26_844), (65_483, 196_449)] {
-            let size = path([20, 30, 0], segment_bytes).receive_buffer(16 * KIB, false);
-            assert_eq!(size, Some(expected));
+            let size = BufferBound::Large.received(16 * KIB, path([20, 30, 0], segment_bytes));
+            assert_eq!(size, expected);
         }
+    }
+
+    /// The bounds that are set during these seconds, each with its full reads of 32 KiB, and whether memory is tight.
+    fn bounds(seconds: &[(usize, bool)]) -> Vec<BufferBound> {
+        let (mut sizing, mut bounds) = (BufferSizing::default(), Vec::new());
+        for (second, &(reads, is_memory_tight)) in (0..).zip(seconds) {
+            let read = ForwardedRead { bytes: 32 * KIB, is_full: true, second, is_memory_tight };
+            for _ in 0..reads {
+                bounds.extend(sizing.record(read));
+                assert!(sizing.finds_near(path([20, 30, 0], 1448), true));
+            }
+        }
+        bounds
+    }
+
+    #[test]
+    fn buffers_are_large_for_a_quick_receiver_and_small_for_a_slow_one_while_memory_is_tight() {
+        use BufferBound::{Large, Small, Usual};
+        assert_eq!(bounds(&[(20, false); 9]), [Usual]);
+        assert_eq!(bounds(&[(20, true); 9]), [Small]);
+        assert_eq!(bounds(&[(9, false), (1, true), (1, false)]), [Usual, Small, Usual]);
+        assert_eq!(bounds(&[(100, true); 9]), [Small, Large]);
+        assert_eq!(bounds(&[(100, false), (100, true), (40, true)]), [Usual, Large]);
+        assert_eq!(bounds(&[(900, false), (1, false), (1, false), (1, false)]), [Usual, Large]);
+        assert_eq!(bounds(&[(900, false), (1, true), (1, true), (1, true)]), [Usual, Large, Small]);
+        let received =
+            |bound: BufferBound| bound.received(256 * KIB, path([20, 30, 0], 1448)) / KIB;
+        assert_eq!([Small, Usual, Large].map(received), [13, 64, 208]);
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod buffers;
 pub mod keepalive;
+pub mod memory;
 
 use std::time::Duration;
 

@@ -4,6 +4,7 @@
 //! it, the connections whose peers have not read anything for longest are closed.
 
 use super::pipe;
+use crate::relay::memory_pressure::MemoryPressure;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -14,12 +15,18 @@ pub struct BufferBudget {
     max: AtomicUsize,
     workers: usize,
     held: AtomicUsize,
+    pressure: Arc<MemoryPressure>,
 }
 
 impl BufferBudget {
     /// `max`: `limits.buffers_max` in bytes, for all `workers` together.
     pub fn new(max: usize, workers: usize) -> Self {
-        Self { max: AtomicUsize::new(max), workers: workers.max(1), held: AtomicUsize::new(0) }
+        Self {
+            max: AtomicUsize::new(max),
+            workers: workers.max(1),
+            held: AtomicUsize::new(0),
+            pressure: Arc::default(),
+        }
     }
 
     /// Bytes buffered now, without connections that are being closed because of the limit.
@@ -34,6 +41,11 @@ impl BufferBudget {
 
     pub(crate) const fn workers(&self) -> usize {
         self.workers
+    }
+
+    /// How these buffers and those of the kernel stand towards `limits.memory`.
+    pub const fn pressure(&self) -> &Arc<MemoryPressure> {
+        &self.pressure
     }
 
     /// Changes the limit.

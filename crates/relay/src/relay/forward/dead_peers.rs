@@ -7,12 +7,17 @@ use super::{Relay, idle};
 use crate::reactor::Side;
 use crate::relay::admission::Admission;
 use crate::relay::end::ConnectionEnd;
+use crate::relay::kernel::info::SocketMemory;
 use crate::relay::kernel::keepalive::{ProbeStarter, TcpKeepalive, clear_long_user_timeout};
+use crate::relay::kernel::reset_on_close;
+use crate::relay::memory_pressure::HoldingConnection;
 use crate::relay::settings::Settings;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::sockets::keepalive::KeepaliveTurn;
+use tidegate_tier::sockets::memory::{BufferHolder, IDLE_BYTES_MAX};
 
 /// A client that has taken nothing for this long is shown to operators.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
@@ -148,6 +153,35 @@ impl Relay {
         let keep_alive_s = if is_broker_slow { Some(0) } else { self.mqtt_keep_alive_s() };
         silence_while_slow(settings, keep_alive_s, is_memory_short)
             .is_some_and(|silence| silence.is_zero() || self.guard.is_idle_for(silence))
+    }
+
+    /// What is buffered for the connection, in the process and in the kernel. `None`: it is idle, or about to end anyway.
+    pub(crate) fn buffer_holder(&self) -> Option<BufferHolder<HoldingConnection>> {
+        let Self { client, broker, up, down, guard, .. } = self;
+        let in_kernel = [client, broker].map(|stream| {
+            SocketMemory::of(stream.socket()).map_or(0, |memory| memory.received + memory.queued)
+        });
+        let bytes = (client.held() + broker.held() + in_kernel[0] + in_kernel[1]) as u64;
+        (bytes > IDLE_BYTES_MAX && !guard.connection.has_close_order()).then(|| BufferHolder {
+            connection: HoldingConnection(Arc::clone(&guard.connection)),
+            bytes,
+            is_quick: up.buffers.has_quick_receiver(client, guard)
+                || down.buffers.has_quick_receiver(broker, guard),
+        })
+    }
+
+    /// After an orderly close, the kernel would keep the data for a slow receiver for minutes, and no memory would be freed.
+    #[cold]
+    pub(super) fn drop_unsent(&self) {
+        if !self.guard.context.registry.pressure.is_tight() {
+            return;
+        }
+        for socket in [self.client.socket(), self.broker.socket()] {
+            if !SocketMemory::of(socket).is_ok_and(|memory| memory.queued as u64 <= IDLE_BYTES_MAX)
+            {
+                let _failed = reset_on_close(socket);
+            }
+        }
     }
 
     /// The broker's Server Keep Alive, or else the client's. `None` on a `tcp` listener.

@@ -5,17 +5,16 @@
 
 use super::bulk::BulkDetector;
 use super::gate::PacketGate;
+use super::kernel_buffers::KernelBuffers;
 use super::packets::PacketLimiter;
 use super::pipe::{self, SpliceOutcome};
 use super::stream::{ReadOutcome, Stream};
 use crate::relay::guard::ConnectionGuard;
-use crate::relay::kernel::{bound_received, bound_unsent};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::task::{Poll, ready};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::goodbye::{Flow, FlowState, PacketPosition};
-use tidegate_tier::sockets::buffers::BufferSizing;
 use tidegate_wire::buffers::{ReadBuffers, Scratch, with_scratch};
 use tidegate_wire::mqtt::DISCONNECT;
 use tidegate_wire::mqtt::guard::Framer;
@@ -63,7 +62,7 @@ pub(crate) struct Direction {
     bulk: BulkDetector,
     /// How the client's last read ended.
     disconnect_hint: DisconnectHint,
-    sizing: BufferSizing,
+    pub(super) buffers: KernelBuffers,
     moved: bool,
     has_discarded: bool,
     /// The position in the source's packets, see [`super::goodbye`].
@@ -90,7 +89,7 @@ impl Direction {
             state: State::Open,
             bulk: BulkDetector::default(),
             disconnect_hint,
-            sizing: BufferSizing::default(),
+            buffers: KernelBuffers::default(),
             moved: false,
             has_discarded: false,
             position: position.unwrap_or_else(Framer::untracked),
@@ -317,6 +316,7 @@ impl Direction {
                     RelayPath::ToClient => env.guard.moved_to_client(length),
                 }
                 self.moved = true;
+                self.buffers.record(length, source, sink, env.guard);
                 Ok(length)
             }
             Step::Nothing => Ok(0),
@@ -372,26 +372,14 @@ impl Direction {
         }
         let step = ready!(with_scratch(|scratch| { self.copy(path, source, sink, env, scratch) }));
         let length = if let Step::Bytes(length) = step { length } else { 0 };
-        if length >= ReadBuffers::READ_BYTES && self.sizing.record_full_read() {
-            self.bound_buffers(path, source, sink, env.guard.context.settings.socket_buffer);
-        }
         self.bulk.record_read(length, sink.unsent() > 0);
         Poll::Ready(step)
     }
 
-    /// If a socket has failed, the next read or write reports it.
-    #[cold]
-    fn bound_buffers(&mut self, path: RelayPath, source: &Stream, sink: &Stream, bytes: usize) {
-        let _failed = bound_unsent(sink.socket(), bytes);
-        if bound_received(source.socket(), bytes, path == RelayPath::ToBroker).unwrap_or(true) {
-            self.sizing.settle();
-        }
-    }
-
     /// The size of the next read. Packet limits, the gate and the limit of unsent WebSocket frames rely on the usual size.
     fn read_bytes(&mut self, path: RelayPath, sink: &Stream, env: &mut ForwardEnv<'_>) -> usize {
-        // A gate may have appeared since the room was reported.
-        if env.gate.is_some() {
+        // Both may have changed since the room was reported.
+        if env.gate.is_some() || self.buffers.are_small() {
             return ReadBuffers::READ_BYTES;
         }
         self.bulk.read_bytes(|| {
@@ -406,7 +394,7 @@ impl Direction {
 
     /// Bytes that can be forwarded without inspection.
     fn spliceable(&self, path: RelayPath, env: &ForwardEnv<'_>) -> usize {
-        if self.position.is_subscribe() || env.gate.is_some() {
+        if self.position.is_subscribe() || env.gate.is_some() || self.buffers.are_small() {
             return 0;
         }
         let unchecked = env.packets.as_ref().filter(|_| path == RelayPath::ToBroker);

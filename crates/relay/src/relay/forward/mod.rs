@@ -12,6 +12,7 @@ pub(super) mod framing;
 mod gate;
 pub(super) mod goodbye;
 pub(super) mod idle;
+mod kernel_buffers;
 pub(super) mod layers;
 pub(super) mod packets;
 mod phase;
@@ -149,6 +150,9 @@ impl Relay {
         };
         self.close_or_hold_broker(admitted);
         self.end_keep_alive();
+        if end.reason == CloseReason::SlowConsumer {
+            self.drop_unsent();
+        }
         if let Some(code) = self.client.close_code() {
             self.guard.connection.details().close_code = Some(code);
         }
@@ -196,6 +200,8 @@ impl Relay {
         };
         // The other process would not know that the socket is probing.
         connection.host.stop(broker, self.usual_keep_alive(), self.probe_starter());
+        self.up.buffers.restore(&self.client, &self.broker, &self.guard);
+        self.down.buffers.restore(&self.broker, &self.client, &self.guard);
         let (disconnect_hint, awaits_reply) = (self.up.disconnect_hint(), self.awaits_reply);
         let mut state = self.guard.state(
             position,

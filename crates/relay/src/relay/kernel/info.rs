@@ -92,7 +92,7 @@ impl KernelSupport {
         }
         if !self.has_memory {
             tidegate_runtime::warn!(
-                "this kernel lacks the SO_MEMINFO of Linux 4.12: large transfers take more CPU time"
+                "this kernel lacks the SO_MEMINFO of Linux 4.12: large transfers take more CPU time, and limits.memory cannot find the largest socket buffers"
             );
         }
     }
@@ -194,6 +194,8 @@ impl TransferInfo {
 
 /// The buffers of a socket in bytes, including the kernel's bookkeeping.
 pub(crate) struct SocketMemory {
+    /// What has not been read.
+    pub(crate) received: usize,
     pub(crate) send_buffer_size: usize,
     /// What waits to be sent or acknowledged.
     pub(crate) queued: usize,
@@ -202,8 +204,8 @@ pub(crate) struct SocketMemory {
 impl SocketMemory {
     pub(crate) fn of(socket: impl AsFd) -> io::Result<Self> {
         let info = read(socket, MemoryInfo, KernelSupport::get().has_memory)?;
-        let [_, _, _, send_buffer_size, _, queued] = info.map(|bytes| bytes as usize);
-        Ok(Self { send_buffer_size, queued })
+        let [received, _, _, send_buffer_size, _, queued] = info.map(|bytes| bytes as usize);
+        Ok(Self { received, send_buffer_size, queued })
     }
 }
 

@@ -11,20 +11,11 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-/// Bounds the receive buffer by `socket_buffer`. `false`: the peer is not known to be near, and nothing has changed.
-pub(super) fn bound_received(
-    socket: impl AsFd,
-    socket_buffer: usize,
-    is_client: bool,
-) -> io::Result<bool> {
-    let path = TransferInfo::of(&socket)?.path;
-    let Some(bytes) = path.receive_buffer(socket_buffer, is_client) else {
-        return Ok(false);
-    };
+/// Fixes the size of the receive buffer.
+pub(super) fn bound_received(socket: impl AsFd, bytes: usize) -> io::Result<()> {
     set_socket_recv_buffer_size(&socket, bytes)?;
     // A fixed buffer ends the kernel's tuning, and the window would stay as small as it is now.
-    setsockopt(&socket, options::WindowClamp, &bytes)?;
-    Ok(true)
+    Ok(setsockopt(&socket, options::WindowClamp, &bytes)?)
 }
 
 /// How many bytes a write could pass to the kernel now, at least. `unsent_max` is the socket's limit from [`bound_unsent`].
@@ -77,9 +68,11 @@ mod tests {
     fn the_receive_buffer_is_bounded_only_for_a_peer_that_is_known_to_be_near() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let is_bounded = |socket: SockRef<'_>| {
-            let is_bounded = bound_received(&*socket, 256 * 1024, false).unwrap();
-            assert_eq!(socket.recv_buffer_size().unwrap() == 2 * 208 * 1024, is_bounded);
-            is_bounded
+            let path = TransferInfo::of(&*socket).unwrap().path;
+            if path.is_near(false) {
+                bound_received(&*socket, 208 * 1024).unwrap();
+            }
+            socket.recv_buffer_size().unwrap() == 2 * 208 * 1024
         };
         let unconnected = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None);
         assert!(!is_bounded((&unconnected.unwrap()).into()));

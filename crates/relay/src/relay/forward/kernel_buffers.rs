@@ -1,0 +1,105 @@
+//! Bounds the kernel's buffers of one direction: what its source has received, and what its sink has not sent.
+//!
+//! [`tidegate_tier::sockets::buffers`] has the rules.
+
+use super::stream::Stream;
+use crate::reactor::Side;
+use crate::relay::guard::ConnectionGuard;
+use crate::relay::kernel::info::TransferInfo;
+use crate::relay::kernel::{bound_received, bound_unsent};
+use crate::relay::worker_clock::WorkerClock;
+use parking_lot::MappedMutexGuard;
+use std::time::Duration;
+use tidegate_tier::sockets::buffers::{BufferBound, BufferSizing, ForwardedRead, SMALL_BYTES};
+use tidegate_wire::buffers::ReadBuffers;
+
+#[derive(Debug, Default)]
+pub(super) struct KernelBuffers {
+    /// `None`: it has had no use for its [`BufferSizing`]. The worker keeps those, so that idle connections need not.
+    bound: Option<BufferBound>,
+}
+
+impl KernelBuffers {
+    /// Call this for each read that has been forwarded.
+    #[inline]
+    pub(super) fn record(
+        &mut self,
+        bytes: usize,
+        source: &Stream,
+        sink: &Stream,
+        guard: &ConnectionGuard,
+    ) {
+        let pressure = &guard.context.registry.pressure;
+        pressure.count_forwarded(bytes);
+        if bytes >= SMALL_BYTES || pressure.is_tight() || self.are_small() {
+            self.resize(bytes, source, sink, guard);
+        }
+    }
+
+    #[inline(never)]
+    fn resize(&mut self, bytes: usize, source: &Stream, sink: &Stream, guard: &ConnectionGuard) {
+        let forwarded = match source.socket().side() {
+            Side::Client => guard.connection.from_client.get(),
+            Side::Broker => guard.connection.to_client.get(),
+        };
+        // All of it would fit into small buffers.
+        if forwarded < SMALL_BYTES as u64 {
+            return;
+        }
+        let read = ForwardedRead {
+            bytes,
+            is_full: bytes >= ReadBuffers::READ_BYTES,
+            second: second(guard),
+            is_memory_tight: guard.context.registry.pressure.is_tight(),
+        };
+        let mut sizing = sizing(source, guard);
+        if self.bound.is_none() {
+            // It may be that of an earlier connection.
+            *sizing = BufferSizing::default();
+        }
+        if sizing.record(read).is_some() {
+            apply(&mut sizing, source, sink, guard);
+        }
+        self.bound = Some(sizing.bound());
+    }
+
+    /// Before a move to another process, which would not know that they are small.
+    pub(super) fn restore(&mut self, source: &Stream, sink: &Stream, guard: &ConnectionGuard) {
+        if self.are_small() {
+            let mut sizing = sizing(source, guard);
+            sizing.restore();
+            apply(&mut sizing, source, sink, guard);
+            self.bound = Some(sizing.bound());
+        }
+    }
+
+    #[inline]
+    pub(super) fn are_small(&self) -> bool {
+        self.bound == Some(BufferBound::Small)
+    }
+
+    pub(super) fn has_quick_receiver(&self, source: &Stream, guard: &ConnectionGuard) -> bool {
+        self.bound.is_some() && sizing(source, guard).is_quick(second(guard))
+    }
+}
+
+fn sizing<'g>(source: &Stream, guard: &'g ConnectionGuard) -> MappedMutexGuard<'g, BufferSizing> {
+    guard.context.registry.pressure.sizing(guard.connection.waker.key, source.socket().side())
+}
+
+/// If a socket has failed, the next read or write reports it.
+fn apply(sizing: &mut BufferSizing, source: &Stream, sink: &Stream, guard: &ConnectionGuard) {
+    let socket_buffer = guard.context.settings.socket_buffer;
+    let _failed = bound_unsent(sink.socket(), sizing.bound().unsent(socket_buffer));
+    if let Ok(info) = TransferInfo::of(source.socket())
+        && sizing.finds_near(info.path, source.socket().side() == Side::Client)
+    {
+        let bytes = sizing.bound().received(socket_buffer, info.path);
+        let _failed = bound_received(source.socket(), bytes);
+    }
+}
+
+fn second(guard: &ConnectionGuard) -> u8 {
+    let seconds = guard.context.clock.now() / WorkerClock::whole_ticks(Duration::from_secs(1));
+    seconds.to_le_bytes()[0]
+}
