@@ -3,7 +3,7 @@
 use crate::manual_broker::{CONNACK, ManualBroker, TAKEN_OVER, any, fill, join, reset};
 use crate::rig::Rig;
 use crate::support::fake::{ClosedPort, FakeBroker, Script};
-use crate::support::packet::{Connect, Version};
+use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait::{self, within};
 use futures_util::future::join_all;
 use std::io::ErrorKind;
@@ -66,19 +66,28 @@ async fn a_reset_is_detected_while_the_other_side_does_not_read() {
 
 /// The side that closes first in order keeps its port for a minute.
 #[tokio::test]
-async fn the_reset_of_a_quiet_client_is_passed_on_so_that_its_port_is_free() {
+async fn a_reset_is_passed_on_to_free_the_port_unless_the_broker_owes_an_answer() {
     let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "", "");
-    for bytes in [0, 2, 50_000] {
+    let passed_on = Err(ErrorKind::ConnectionReset);
+    for (sent, answer, expected) in [
+        (vec![], &[][..], passed_on),
+        (publish(Version::V311, "t", b"21", 0, 0), &[], passed_on),
+        (publish(Version::V311, "t", &[0; 9000], 1, 1), &[0x40, 2, 0, 1], passed_on),
+        (publish(Version::V311, "t", b"21", 1, 1), &[], Ok(0)),
+        (vec![0xe0, 0], &[], Ok(0)),
+    ] {
         let (mut client, mut socket) = join(&rig, &broker, Version::V311, 0).await;
-        if bytes > 0 {
-            client.write_all(&vec![0x30; bytes]).await.unwrap();
-            within("the data", socket.read_exact(&mut vec![0; bytes])).await.unwrap();
+        if !sent.is_empty() {
+            client.write_all(&sent).await.unwrap();
+            within("the packet", socket.read_exact(&mut sent.clone())).await.unwrap();
+            socket.write_all(answer).await.unwrap();
+            within("the answer", client.read_exact(&mut answer.to_vec())).await.unwrap();
             tokio::time::sleep(Duration::from_millis(1100)).await;
         }
         reset(client);
         let end = within("the end", socket.read(&mut [0])).await;
-        assert_eq!(end.unwrap_err().kind(), ErrorKind::ConnectionReset, "{bytes}");
+        assert_eq!(end.map_err(|error| error.kind()), expected, "{} bytes", sent.len());
     }
 }
 

@@ -15,6 +15,7 @@ use std::io;
 use std::task::{Poll, ready};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::goodbye::{Flow, FlowState, PacketPosition};
+use tidegate_tier::sockets::reset::SentPackets;
 use tidegate_wire::buffers::{ReadBuffers, Scratch, with_scratch};
 use tidegate_wire::mqtt::DISCONNECT;
 use tidegate_wire::mqtt::guard::Framer;
@@ -63,7 +64,8 @@ pub(crate) struct Direction {
     /// How the client's last read ended.
     disconnect_hint: DisconnectHint,
     pub(super) buffers: KernelBuffers,
-    moved: bool,
+    /// What was forwarded since [`Self::take_moved`]. A broker's packets all count as settled.
+    moved: SentPackets,
     has_discarded: bool,
     /// The position in the source's packets, see [`super::goodbye`].
     position: Framer,
@@ -90,7 +92,7 @@ impl Direction {
             bulk: BulkDetector::default(),
             disconnect_hint,
             buffers: KernelBuffers::default(),
-            moved: false,
+            moved: SentPackets::None,
             has_discarded: false,
             position: position.unwrap_or_else(Framer::untracked),
         }
@@ -176,9 +178,9 @@ impl Direction {
         self.disconnect_hint
     }
 
-    /// Whether bytes were forwarded since the last call.
-    pub(crate) const fn take_moved(&mut self) -> bool {
-        std::mem::replace(&mut self.moved, false)
+    /// What was forwarded since the last call.
+    pub(crate) fn take_moved(&mut self) -> SentPackets {
+        std::mem::take(&mut self.moved)
     }
 
     pub(crate) fn poll(
@@ -237,7 +239,7 @@ impl Direction {
             }
         }
         let no_reply_due = self.disconnect_hint == DisconnectHint::Disconnect
-            || !conditions.awaits_reply && !self.moved;
+            || !conditions.awaits_reply && self.moved == SentPackets::None;
         let close_follows = conditions.other_is_over || conditions.may_close && no_reply_due;
         let closed = if close_follows && !sink.has_close_message() {
             sink.poll_flush()
@@ -315,7 +317,7 @@ impl Direction {
                     RelayPath::ToBroker => env.guard.moved_from_client(length),
                     RelayPath::ToClient => env.guard.moved_to_client(length),
                 }
-                self.moved = true;
+                self.moved = self.moved.max(SentPackets::Settled);
                 self.buffers.record(length, source, sink, env.guard);
                 Ok(length)
             }
@@ -458,6 +460,7 @@ impl Direction {
             guard.connection.details().subscribe(subscription);
         }
         self.disconnect_hint = DisconnectHint::of(bytes);
+        self.moved = self.moved.max(SentPackets::of(bytes));
     }
 
     /// Sends what has passed a gate.

@@ -46,6 +46,7 @@ use std::time::Duration;
 use stream::Stream;
 use tidegate_brokers::pool::Slot;
 use tidegate_runtime::close_reason::CloseReason;
+use tidegate_tier::sockets::reset::SentPackets;
 use tidegate_wire::mqtt::guard::Breach;
 
 /// After a failure: time for the other side to read what is left and to close.
@@ -88,8 +89,7 @@ pub(super) struct Relay {
     watch: DeadPeerWatch,
     /// The client has sent something since it last received anything. It may wait for an answer even if it has closed its sending side.
     awaits_reply: bool,
-    /// The client has sent nothing after its CONNECT.
-    sent_only_connect: bool,
+    sent: SentPackets,
     leaving: Option<Box<Leaving>>,
     /// Last field: dropping it counts and logs the end.
     guard: ConnectionGuard,
@@ -113,7 +113,7 @@ impl Relay {
             keep_alive_s: joined.idle.tcp_keep_alive_s().and_then(NonZeroU16::new),
             watch: DeadPeerWatch::Off,
             awaits_reply: joined.awaits_reply,
-            sent_only_connect: !joined.awaits_reply,
+            sent: if joined.awaits_reply { SentPackets::Unanswered } else { SentPackets::None },
             leaving: None,
             guard,
         }
@@ -121,7 +121,8 @@ impl Relay {
 
     /// Continues a connection of another process.
     pub(super) fn adopt(joined: JoinedStreams, guard: ConnectionGuard) -> Self {
-        let mut relay = Self { sent_only_connect: false, ..Self::new(joined, guard) };
+        let mut relay = Self::new(joined, guard);
+        relay.sent = relay.sent.max(SentPackets::Settled);
         // The timeouts of the other process may be shorter, and may have nearly run out.
         relay.enable_keep_alive();
         relay
@@ -305,8 +306,7 @@ impl Relay {
     fn pass_reset_on(&self) -> bool {
         let socket = self.broker.socket();
         self.leaving.is_none()
-            && TransferInfo::of(socket)
-                .is_ok_and(|info| info.sent.allows_reset(self.sent_only_connect))
+            && TransferInfo::of(socket).is_ok_and(|info| info.sent.allows_reset(self.sent))
             && reset_on_close(socket).is_ok()
     }
 
@@ -353,9 +353,13 @@ impl Relay {
             has_asked_room: false,
         };
         let polled = direction.poll(path, source, sink, conditions, env);
-        if direction.take_moved() {
+        let moved = direction.take_moved();
+        if moved != SentPackets::None {
             self.awaits_reply = path == RelayPath::ToBroker;
-            self.sent_only_connect &= path != RelayPath::ToBroker;
+            self.sent = match path {
+                RelayPath::ToBroker => self.sent.max(moved),
+                RelayPath::ToClient => self.sent.min(SentPackets::Settled),
+            };
         }
         let direction = match path {
             RelayPath::ToBroker => &self.up,

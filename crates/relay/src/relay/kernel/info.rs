@@ -13,8 +13,8 @@ use std::panic::{self, UnwindSafe};
 use std::sync::LazyLock;
 use std::time::Duration;
 use tidegate_tier::closing::down::{HostReading, Unacknowledged};
-use tidegate_tier::sockets::SentData;
 use tidegate_tier::sockets::buffers::SenderPath;
+use tidegate_tier::sockets::reset::SentData;
 
 /// Positions in `struct tcp_info` (linux/tcp.h), in words of 32 bits.
 mod field {
