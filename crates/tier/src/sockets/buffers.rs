@@ -74,10 +74,13 @@ impl BufferBound {
         }
     }
 
-    /// The size of a near sender's receive buffer.
-    pub fn received(self, socket_buffer: usize, path: SenderPath) -> usize {
-        let bytes = self.unsent(socket_buffer) / 16 * RECEIVED_PARTS;
-        let bytes = if self == Self::Large { bytes } else { bytes.min(INITIAL_RECEIVED_BYTES) };
+    /// The size of a near sender's receive buffer, which is `current` now.
+    pub fn received(self, socket_buffer: usize, path: SenderPath, current: usize) -> usize {
+        let mut bytes = self.unsent(socket_buffer) / 16 * RECEIVED_PARTS;
+        if self == Self::Usual {
+            // The kernel may have offered a window for all of it. Data that no longer fits would be dropped, and stall for 200 ms.
+            bytes = bytes.min(current.max(INITIAL_RECEIVED_BYTES));
+        }
         bytes.max(path.segment_bytes * WINDOW_SEGMENTS_MIN)
     }
 }
@@ -89,8 +92,8 @@ pub struct ForwardedRead {
     pub bytes: usize,
     /// It has filled the buffer, so the sender probably has more.
     pub is_full: bool,
-    /// The lowest bits of a clock that counts seconds.
-    pub second: u8,
+    /// The time, by any clock that counts seconds.
+    pub second: u32,
     /// See [`super::memory::MemoryUse::is_tight`].
     pub is_memory_tight: bool,
 }
@@ -106,7 +109,7 @@ pub struct BufferSizing {
     full_reads: u8,
     /// A leaky bucket of forwarded bytes, which loses [`QUICK_KIB`] in a second and holds three times as much.
     recent_kib: u16,
-    second: u8,
+    second: u32,
 }
 
 impl BufferSizing {
@@ -145,12 +148,12 @@ impl BufferSizing {
     }
 
     /// Whether the receiver takes about a megabyte in a second, or more.
-    pub fn is_quick(self, second: u8) -> bool {
+    pub fn is_quick(self, second: u32) -> bool {
         self.recent_kib(second) >= QUICK_KIB
     }
 
-    fn recent_kib(self, second: u8) -> u16 {
-        let seconds = u16::from(second.wrapping_sub(self.second));
+    fn recent_kib(self, second: u32) -> u16 {
+        let seconds = u16::try_from(second.saturating_sub(self.second)).unwrap_or(u16::MAX);
         self.recent_kib.saturating_sub(seconds.saturating_mul(QUICK_KIB))
     }
 }
@@ -187,7 +190,7 @@ mod tests {
     #[test]
     fn a_window_has_room_for_three_segments() {
         for (segment_bytes, expected) in [(1448, 13 * KIB), (8948, 26_844), (65_483, 196_449)] {
-            let size = BufferBound::Large.received(16 * KIB, path([20, 30, 0], segment_bytes));
+            let size = BufferBound::Large.received(16 * KIB, path([20, 30, 0], segment_bytes), 0);
             assert_eq!(size, expected);
         }
     }
@@ -215,8 +218,16 @@ mod tests {
         assert_eq!(bounds(&[(100, false), (100, true), (40, true)]), [Usual, Large]);
         assert_eq!(bounds(&[(900, false), (1, false), (1, false), (1, false)]), [Usual, Large]);
         assert_eq!(bounds(&[(900, false), (1, true), (1, true), (1, true)]), [Usual, Large, Small]);
-        let received =
-            |bound: BufferBound| bound.received(256 * KIB, path([20, 30, 0], 1448)) / KIB;
-        assert_eq!([Small, Usual, Large].map(received), [13, 64, 208]);
+    }
+
+    #[test]
+    fn the_usual_receive_buffer_stays_as_large_as_the_kernel_has_made_it() {
+        use BufferBound::{Large, Small, Usual};
+        for (current, usual) in [(13, 64), (64, 64), (150, 150), (3000, 208)] {
+            let sizes = [Small, Usual, Large].map(|bound| {
+                bound.received(256 * KIB, path([20, 30, 0], 1448), current * KIB) / KIB
+            });
+            assert_eq!(sizes, [13, usual, 208]);
+        }
     }
 }

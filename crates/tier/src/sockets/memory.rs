@@ -19,8 +19,8 @@ const MARGIN_PARTS: u64 = 16;
 /// Memory is read again when one such part of the free memory has been forwarded. Up to four times as much waits unread behind it.
 const READING_PARTS: u64 = 32;
 
-/// A connection that holds no more than this counts as idle. It is a page, or a few small packets with the kernel's bookkeeping.
-pub const IDLE_BYTES_MAX: u64 = 4096;
+/// The kernel charges for buffers in pages. An idle connection holds one at most, while a ping is under way.
+pub const PAGE_BYTES: u64 = 4096;
 
 /// One reading of the memory, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +62,7 @@ impl MemoryUse {
     }
 }
 
-/// A connection for which more than [`IDLE_BYTES_MAX`] is buffered.
+/// A connection whose data waits in buffers.
 #[derive(Clone, Copy, Debug)]
 pub struct BufferHolder<C> {
     /// The caller's name for it.

@@ -7,7 +7,7 @@ use super::{Relay, idle};
 use crate::reactor::Side;
 use crate::relay::admission::Admission;
 use crate::relay::end::ConnectionEnd;
-use crate::relay::kernel::info::SocketMemory;
+use crate::relay::kernel::info::{SocketMemory, is_retransmitting};
 use crate::relay::kernel::keepalive::{ProbeStarter, TcpKeepalive, clear_long_user_timeout};
 use crate::relay::kernel::reset_on_close;
 use crate::relay::memory_pressure::HoldingConnection;
@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::sockets::keepalive::KeepaliveTurn;
-use tidegate_tier::sockets::memory::{BufferHolder, IDLE_BYTES_MAX};
+use tidegate_tier::sockets::memory::{BufferHolder, PAGE_BYTES};
 
 /// A client that has taken nothing for this long is shown to operators.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
@@ -162,9 +162,11 @@ impl Relay {
             SocketMemory::of(stream.socket()).map_or(0, |memory| memory.received + memory.queued)
         });
         let bytes = (client.held() + broker.held() + in_kernel[0] + in_kernel[1]) as u64;
-        (bytes > IDLE_BYTES_MAX && !guard.connection.has_close_order()).then(|| BufferHolder {
+        // A short message for each of many sleeping devices takes half as much memory again as their connections.
+        let is_waiting = bytes > PAGE_BYTES || bytes > 0 && is_retransmitting(client.socket());
+        (is_waiting && !guard.connection.has_close_order()).then(|| BufferHolder {
             connection: HoldingConnection(Arc::clone(&guard.connection)),
-            bytes,
+            bytes: bytes.next_multiple_of(PAGE_BYTES),
             is_quick: up.buffers.has_quick_receiver(client, guard)
                 || down.buffers.has_quick_receiver(broker, guard),
         })
@@ -177,7 +179,8 @@ impl Relay {
             return;
         }
         for socket in [self.client.socket(), self.broker.socket()] {
-            if !SocketMemory::of(socket).is_ok_and(|memory| memory.queued as u64 <= IDLE_BYTES_MAX)
+            if is_retransmitting(socket)
+                || !SocketMemory::of(socket).is_ok_and(|memory| memory.queued as u64 <= PAGE_BYTES)
             {
                 let _failed = reset_on_close(socket);
             }

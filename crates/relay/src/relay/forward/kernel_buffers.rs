@@ -6,12 +6,16 @@ use super::stream::Stream;
 use crate::reactor::Side;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::kernel::info::TransferInfo;
-use crate::relay::kernel::{bound_received, bound_unsent};
+use crate::relay::kernel::{bound_received, bound_unsent, received_bound};
 use crate::relay::worker_clock::WorkerClock;
 use parking_lot::MappedMutexGuard;
 use std::time::Duration;
 use tidegate_tier::sockets::buffers::{BufferBound, BufferSizing, ForwardedRead, SMALL_BYTES};
 use tidegate_wire::buffers::ReadBuffers;
+
+/// Bytes for a quick receiver rarely stay in a buffer, so they count this many times less towards a reading of the memory. In a small
+/// container, the readings would otherwise cost a third as much as the transfer.
+const QUICK_DISCOUNT: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct KernelBuffers {
@@ -30,7 +34,8 @@ impl KernelBuffers {
         guard: &ConnectionGuard,
     ) {
         let pressure = &guard.context.registry.pressure;
-        pressure.count_forwarded(bytes);
+        let is_large = self.bound == Some(BufferBound::Large);
+        pressure.count_forwarded(if is_large { bytes / QUICK_DISCOUNT } else { bytes });
         if bytes >= SMALL_BYTES || pressure.is_tight() || self.are_small() {
             self.resize(bytes, source, sink, guard);
         }
@@ -93,13 +98,13 @@ fn apply(sizing: &mut BufferSizing, source: &Stream, sink: &Stream, guard: &Conn
     let _failed = bound_unsent(sink.socket(), sizing.bound().unsent(socket_buffer));
     if let Ok(info) = TransferInfo::of(source.socket())
         && sizing.finds_near(info.path, source.socket().side() == Side::Client)
+        && let Ok(current) = received_bound(source.socket())
     {
-        let bytes = sizing.bound().received(socket_buffer, info.path);
+        let bytes = sizing.bound().received(socket_buffer, info.path, current);
         let _failed = bound_received(source.socket(), bytes);
     }
 }
 
-fn second(guard: &ConnectionGuard) -> u8 {
-    let seconds = guard.context.clock.now() / WorkerClock::whole_ticks(Duration::from_secs(1));
-    seconds.to_le_bytes()[0]
+fn second(guard: &ConnectionGuard) -> u32 {
+    guard.context.clock.now() / WorkerClock::whole_ticks(Duration::from_secs(1))
 }

@@ -139,6 +139,12 @@ pub(crate) fn host_reading(socket: impl AsFd) -> io::Result<HostReading> {
     Ok(HostReading { silent_for: millis(silent_ms), unanswered })
 }
 
+/// Whether data has waited for its acknowledgement for longer than usual.
+pub(crate) fn is_retransmitting(socket: impl AsFd) -> bool {
+    host_reading(socket)
+        .is_ok_and(|reading| matches!(reading.unanswered, Unacknowledged::Retransmissions { .. }))
+}
+
 /// What the kernel knows of a connection whose other side has closed; `None` of one that is open.
 pub(crate) struct PeerClose {
     /// It did so with a reset.

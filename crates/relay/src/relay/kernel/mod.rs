@@ -11,6 +11,11 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+/// The size of the receive buffer as [`bound_received`] takes it. The kernel reports twice as much.
+pub(super) fn received_bound(socket: impl AsFd) -> io::Result<usize> {
+    Ok(SockRef::from(&socket).recv_buffer_size()? / 2)
+}
+
 /// Fixes the size of the receive buffer.
 pub(super) fn bound_received(socket: impl AsFd, bytes: usize) -> io::Result<()> {
     set_socket_recv_buffer_size(&socket, bytes)?;
