@@ -1,5 +1,6 @@
 //! Thousands of brokers and clients for experiments: `loadgen broker` and `loadgen clients`. `loadgen bench` is both in one lean process,
-//! to measure a proxy between them. `loadgen floor` is the cheapest such proxy.
+//! to measure a proxy between them. `loadgen floor` is the cheapest such proxy. `loadgen fleet` is hundreds of thousands of devices
+//! with wills, and their brokers.
 //!
 //! The others read commands from standard input and reply to each with one line, for the commands of scripts/testbed.sh. The
 //! reply to an invalid line is `error ...`; the end of the input ends the program. The limit of open files limits the connections of a
@@ -18,6 +19,7 @@
 mod bench;
 mod broker;
 mod clients;
+mod fleet;
 mod floor;
 mod packet;
 
@@ -27,6 +29,7 @@ use tokio::sync::mpsc;
 const USAGE: &str = "usage: loadgen broker [--series FILE] ADDRESS...
        loadgen clients [--prefix NAME]
        loadgen bench ADDRESS...
+       loadgen fleet BROKER...
        loadgen floor [--listen ADDRESS[=CERT,KEY]]... BROKER...";
 
 fn main() -> anyhow::Result<()> {
@@ -39,6 +42,7 @@ fn main() -> anyhow::Result<()> {
             let (series, addrs) = option(&rest, "--series");
             runtime()?.block_on(broker::run(&addresses(addrs)?, series))
         }
+        "fleet" => fleet::run(&addresses(&rest)?),
         "floor" => floor::run(&rest),
         "clients" => {
             let (prefix, rest) = option(&rest, "--prefix");

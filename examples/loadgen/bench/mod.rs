@@ -33,7 +33,7 @@ mod messages;
 mod neighbours;
 mod refused;
 mod storm;
-mod tls;
+pub(crate) mod tls;
 mod websocket;
 
 use client::{Buffers, Client, Target};
