@@ -223,6 +223,22 @@ command_kubernetes() {
     exec "$scripts_dir/deploy/test-kubernetes.sh" "$@"
 }
 
+# Tests one instance at full size, in an emulated guest with Debian's kernel and its default settings.
+#
+#   testbed.sh large [day] [--clients N]                a fleet's day from a storm to a stop, by default with 100 000 clients
+#   testbed.sh large quiet-and-upgrade [--clients N]    500 000 connections stay quiet and are upgraded; needs 14 GiB
+#   testbed.sh large firmware [--clients N]             1000 slow receivers beside 5000 idle clients, in a cgroup of 256 MiB
+#
+# --haproxy puts HAProxy in tidegate's place, and --help lists the other options. KERNEL is the image of another kernel.
+# Exits with 0 if no step has a fault, with 1 if one has, and with 2 if there is no result. docs/contributors/testing.md has the method.
+command_large() {
+    [ "$(uname -m)" = x86_64 ] || { printf 'the guest runs the programs of this machine, which must be x86_64\n' >&2 && exit 2; }
+    need qemu-system-x86_64=qemu-system-x86 busybox=busybox-static || exit 2
+    [ -n "${KERNEL:-}" ] || need_kernel || exit 2
+    find_loadgen
+    KERNEL=${KERNEL:-$TIDEGATE_TOOLS/vmlinuz} launch large "$@"
+}
+
 # Runs `tidegate level` on brokers at 150/150/0, again and again.
 #
 #   testbed.sh level [RUNS] [--jobs N]

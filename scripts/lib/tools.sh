@@ -5,6 +5,7 @@
 # in /etc afterwards. Everything is in one folder, target/tools or TIDEGATE_TOOLS, which may be deleted at any time:
 #   root/  the files of Debian's packages     apt/    package lists, if those of the machine do not serve
 #   venv/  Python packages                    conda/  programs from conda-forge
+#   vmlinuz  Debian's kernel, for a guest
 
 scripts_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
@@ -62,6 +63,13 @@ need_python() {
     need python3=python3 && exclusively venv install_requirements "$requirements" && hash -r
 }
 
+# need_kernel: gets the image of Debian's kernel. `need` would also unpack its modules, udev and systemd.
+need_kernel() {
+    [ ! -e "$TIDEGATE_TOOLS/vmlinuz" ] || return 0
+    printf "unpacking Debian's kernel into %s\n" "$TIDEGATE_TOOLS"
+    exclusively apt unpack_kernel
+}
+
 # need_conda COMMAND=PACKAGE: gets a missing program that Debian does not have. Fails without micromamba.
 need_conda() {
     ! is_present "${1%%=*}" || return 0
@@ -108,13 +116,7 @@ unpack() {
     local stage=$TIDEGATE_TOOLS/stage
     rm -rf "$stage"
     mkdir -p "$stage/root/unpacked" "$TIDEGATE_TOOLS_ROOT" && cd "$stage" || return
-    # Updating the lists is slow, so it is only done when the download fails without it. One source that is down fails no download.
-    if ! download "$@" >log 2>&1; then
-        mkdir -p "$TIDEGATE_TOOLS/apt/partial"
-        own_apt update >log 2>&1 || true
-        rm -f ./*.deb
-        download "$@" >>log 2>&1 || { cat log >&2 && return 1; }
-    fi
+    with_lists download "$@" || return
     local archive
     for archive in *.deb; do
         [ -e "$archive" ] || continue
@@ -123,6 +125,30 @@ unpack() {
     relocate root || return
     trap '' INT TERM HUP
     cp --archive --link --remove-destination root/. "$TIDEGATE_TOOLS_ROOT" && rm -rf "$stage"
+}
+
+unpack_kernel() {
+    local stage=$TIDEGATE_TOOLS/stage
+    rm -rf "$stage"
+    mkdir -p "$stage" && cd "$stage" && with_lists download_kernel || return
+    dpkg-deb --extract linux-image-[0-9]*.deb root && mv root/boot/vmlinuz-* "$TIDEGATE_TOOLS/vmlinuz" && rm -rf "$stage"
+}
+
+# The package without a version in its name only depends on the current one.
+download_kernel() {
+    own_apt download linux-image-cloud-amd64 &&
+        own_apt download "$(dpkg-deb --field linux-image-cloud-amd64_*.deb Depends | grep -o 'linux-image-[0-9][^ ,]*')"
+}
+
+# with_lists COMMAND...: runs a download into the current folder, and prints its output only if it fails.
+with_lists() {
+    # Updating the lists is slow, so it is only done when the download fails without it. One source that is down fails no download.
+    if ! "$@" >log 2>&1; then
+        mkdir -p "$TIDEGATE_TOOLS/apt/partial"
+        own_apt update >log 2>&1 || true
+        rm -f ./*.deb
+        "$@" >>log 2>&1 || { cat log >&2 && return 1; }
+    fi
 }
 
 # download PACKAGE...: fetches what apt would install, unless it is unpacked already.

@@ -26,6 +26,7 @@ scripts/testbed.sh lists and runs the commands. Their modules, and those that on
                                       outcomes and balance compare two sites
     closing      compare closes
     distance/    distance
+    large/       large                one instance at full size, in an emulated guest
     chains/      chains               client certificates, good and bad
     bench/       bench, instructions
     experiments/ fairness, storm, scale, split, cluster-cost

@@ -16,11 +16,7 @@ launch() {
 # Outside of one, the connection tracking of a container engine drops packets when there are many short connections.
 launch_under_load() {
     find_programs
-    if [ -z "${LOADGEN:-}" ]; then
-        # Separately, because a joint build would enable features in the binary that only the examples need.
-        (cd "$scripts_dir/.." && cargo build --release --locked --example loadgen) || exit 2
-        export LOADGEN=$target_dir/release/examples/loadgen
-    fi
+    find_loadgen
     need sysctl=procps || exit 2
     ulimit -n "$(ulimit -Hn)"
     in_namespace python3 -u -m "testbed.$1" "${@:2}"
@@ -57,4 +53,12 @@ find_programs() {
     fi
     command -v "$TIDEGATE" >/dev/null || { printf 'missing: %s\n' "$TIDEGATE" >&2 && exit 2; }
     need haproxy=haproxy mosquitto=mosquitto python3=python3 ip=iproute2 nft=nftables openssl=openssl setpriv=util-linux || exit 2
+}
+
+find_loadgen() {
+    if [ -z "${LOADGEN:-}" ]; then
+        # Separately, because a joint build would enable features in the binary that only the examples need.
+        (cd "$scripts_dir/.." && cargo build --release --locked --example loadgen) || exit 2
+        export LOADGEN=$target_dir/release/examples/loadgen
+    fi
 }
