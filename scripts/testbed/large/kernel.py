@@ -42,8 +42,16 @@ def dropped_packets() -> int:
 
 
 def has_reached_tcp_mem() -> bool:
-    names, values = (line.split() for line in Path("/proc/net/netstat").read_text().splitlines() if line.startswith("TcpExt:"))
-    return int(values[names.index("TCPMemoryPressures")]) > 0
+    return _counter("/proc/net/netstat", "TcpExt:", "TCPMemoryPressures") > 0
+
+
+def established_sockets() -> int:
+    return _counter("/proc/net/snmp", "Tcp:", "CurrEstab")
+
+
+def _counter(file: str, group: str, name: str) -> int:
+    names, values = (line.split() for line in Path(file).read_text().splitlines() if line.startswith(group))
+    return int(values[names.index(name)])
 
 
 def busy_s() -> float:

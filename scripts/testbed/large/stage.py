@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from ..loadgen import Loadgen
 from ..process import SetupError
 from . import kernel, verdict
-from .balancers import Balancer, HAProxy, Tidegate, write_files
+from .balancers import Balancer, BalancerError, HAProxy, Tidegate, write_files
 from .plan import BROKERS, PLAIN_PORT, TLS_PORT, Plan
 from .verdict import Counts
 
@@ -124,6 +124,10 @@ class Stage:
             # From the last verdict on, so that nothing is missed between two steps.
             self.fail(*verdict.of_fleet(self._judged, after, self.devices, allows_wills=allows_wills))
             self._judged = after
+        unnoticed = verdict.of_sockets(kernel.established_sockets(), after.connected)
+        self.fail(*unnoticed)
+        if unnoticed or not after.is_settled(self.devices):
+            raise BalancerError("the fleet has not recovered, so further steps would only repeat these faults")
 
     def _judge_log(self, instance: Balancer) -> None:
         warnings = instance.take_warnings()

@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 MEMORY_TOLERANCE = 0.1
+# One at the device, two at the balancer, and one at the broker.
+SOCKETS_PER_CLIENT = 4
 
 
 @dataclass(frozen=True)
@@ -40,6 +42,12 @@ def of_fleet(before: Counts, after: Counts, devices: int, *, allows_wills: bool 
     if not after.connected == sum(after.sessions) == devices:
         faults.append(f"of {devices} clients, {after.connected} are connected and {sum(after.sessions)} have a session")
     return faults
+
+
+def of_sockets(established: int, connected: int) -> list[str]:
+    """A quiet device never learns of a close whose reset was dropped, but the kernel's count of sockets shows it."""
+    missing = SOCKETS_PER_CLIENT * connected - established
+    return [f"{missing} sockets are closed, although their clients seem connected"] if missing > 0 else []
 
 
 def of_warnings(warnings: Sequence[str]) -> list[str]:

@@ -42,6 +42,12 @@ def test_a_fleet_is_not_settled_before_its_expected_closes() -> None:
     assert not replace(BEFORE, to_be_closed=1).is_settled(9)
 
 
+def test_missing_sockets_are_a_fault_and_those_of_probes_are_not() -> None:
+    assert verdict.of_sockets(established=35, connected=9)
+    assert not verdict.of_sockets(established=36, connected=9)
+    assert not verdict.of_sockets(established=38, connected=9)
+
+
 def test_a_lost_instance_is_a_fault_and_other_warnings_are_not() -> None:
     assert verdict.of_warnings(["WARN endpoint is down", 'WARN tidegate::cluster: instance lost member="lb-1"'])
     assert not verdict.of_warnings(["WARN endpoint is down"])
