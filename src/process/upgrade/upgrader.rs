@@ -217,7 +217,7 @@ impl Upgrader {
         let mut state = InheritedState {
             orders: Vec::clone(&self.link.orders.now().all),
             ejected,
-            counters: self.metrics.encode(),
+            counters: self.metrics.export(),
             events: recorder::after(0, EVENTS_MAX),
             history: String::new(),
             position_layout: POSITION_LAYOUT,

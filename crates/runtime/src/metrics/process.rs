@@ -4,13 +4,19 @@
 //! hidden /proc) are omitted instead of reported as zero.
 
 use super::families::Families;
+use super::listeners::ListenerMetrics;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs};
 
 /// Clock ticks per second in /proc: `USER_HZ`, which the kernel's ABI fixes at 100 on every supported platform.
 const TICKS_PER_SECOND: f64 = 100.0;
+
+/// The most entries of /proc/self/fd that a scrape reads. Each takes up to 3 µs and nearly a kilobyte of the kernel's memory, so a list of
+/// 300 000 connections takes seconds and 500 MB.
+const LISTED_MAX: usize = 10_000;
 
 /// What this process uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,7 +38,7 @@ impl ProcessUsage {
 }
 
 #[derive(Debug)]
-pub(super) struct ProcessCollector;
+pub(super) struct ProcessCollector(pub(super) Arc<ListenerMetrics>);
 
 impl Collector for ProcessCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -65,7 +71,7 @@ impl Collector for ProcessCollector {
                 }
             }
         }
-        if let Some(open) = open_files() {
+        if let Some(open) = open_files(&self.0) {
             families.gauge("process_open_fds", "Open file descriptors", [([], open)])?;
         }
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
@@ -119,15 +125,23 @@ fn status_field(status: &str, key: &str) -> Option<u64> {
     line.split_ascii_whitespace().next()?.parse().ok()
 }
 
-/// Linux 6.2 and later report the count as the directory's size, which avoids reading over 20 000 entries.
-fn open_files() -> Option<u64> {
+/// Linux 6.2 and later report the count as the directory's size.
+fn open_files(listeners: &ListenerMetrics) -> Option<u64> {
     let directory = fs::metadata("/proc/self/fd").ok()?;
     if directory.len() > 0 {
         return Some(directory.len());
     }
-    let entries = fs::read_dir("/proc/self/fd").ok()?.count();
+    let sockets = listeners.totals().iter().map(|total| total.open + total.joined).sum();
+    Some(count_files(sockets, fs::read_dir("/proc/self/fd").ok()?))
+}
+
+/// A large process reports the `sockets` of its connections, which are nearly all of its files, and reads no entry.
+fn count_files(sockets: u64, entries: impl Iterator) -> u64 {
+    if sockets >= LISTED_MAX as u64 {
+        return sockets;
+    }
     // Without the descriptor of this read itself.
-    u64::try_from(entries.saturating_sub(1)).ok()
+    entries.skip(1).take(LISTED_MAX).count() as u64
 }
 
 #[cfg(test)]
@@ -140,6 +154,15 @@ mod tests {
         let times = times(stat).unwrap();
         assert!((times.cpu_s - 3.0).abs() < 1e-9, "{}", times.cpu_s);
         assert!((times.start_after_boot_s - 123.45).abs() < 1e-9, "{}", times.start_after_boot_s);
+    }
+
+    #[test]
+    fn few_files_are_counted_and_many_are_not_listed() {
+        assert_eq!(count_files(20, 0..51), 50);
+        assert_eq!(count_files(20, 0..), 10_000);
+        let mut entries = 0..1_000_031;
+        assert_eq!(count_files(1_000_000, &mut entries), 1_000_000);
+        assert_eq!(entries.next(), Some(0));
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub struct Metrics {
     pub rules: Arc<RuleMetrics>,
     /// One encoder per collector, so that a failing collector only removes its own families from the scrape.
     encoders: Arc<Mutex<Vec<Encoder>>>,
+    /// Reads /proc. It is outside the lock of `encoders`, for which an upgrade waits in its pause.
+    process: Arc<Encoder>,
     inherited: Arc<Mutex<InheritedCounters>>,
 }
 
@@ -37,13 +39,16 @@ impl Metrics {
                 ("name", instance.to_owned()),
             ]),
         );
+        let listeners = Arc::default();
+        let mut process = Encoder::default();
+        process.register_collector(Box::new(ProcessCollector(Arc::clone(&listeners))));
         let registry = Self {
-            listeners: Arc::default(),
+            listeners,
+            process: Arc::new(process),
             rules: Arc::default(),
             encoders: Arc::new(Mutex::new(vec![build])),
             inherited: Arc::default(),
         };
-        registry.collector(Box::new(ProcessCollector));
         registry.collector(Box::new(Arc::clone(&registry.listeners)));
         registry.collector(Box::new(Arc::clone(&registry.rules)));
         registry
@@ -58,13 +63,19 @@ impl Metrics {
 
     /// A scrape in the `OpenMetrics` text format, with the content type [`super::OPEN_METRICS_TYPE`].
     pub fn encode(&self) -> String {
-        let mut all = String::new();
+        let mut of_process = String::new();
+        append(&mut of_process, &self.process);
+        self.encode_after(of_process)
+    }
+
+    /// The scrape for [`Self::inherit`]. Clients wait for it, so it omits the `process_` families, which a new process does not continue.
+    pub fn export(&self) -> String {
+        self.encode_after(String::new())
+    }
+
+    fn encode_after(&self, mut all: String) -> String {
         for encoder in self.encoders.lock().iter() {
-            let complete = all.len();
-            if text::encode_registry(&mut all, encoder).is_err() {
-                all.truncate(complete);
-                crate::error!("metrics collector failed: its families are omitted");
-            }
+            append(&mut all, encoder);
         }
         exposition::merged(&all, &self.inherited.lock())
     }
@@ -72,6 +83,14 @@ impl Metrics {
     /// Continues the counters from a scrape of the old process.
     pub fn inherit(&self, scrape: &str) {
         *self.inherited.lock() = InheritedCounters::read(scrape);
+    }
+}
+
+fn append(scrape: &mut String, encoder: &Encoder) {
+    let complete = scrape.len();
+    if text::encode_registry(scrape, encoder).is_err() {
+        scrape.truncate(complete);
+        crate::error!("metrics collector failed: its families are omitted");
     }
 }
 
@@ -155,6 +174,16 @@ mod tests {
             assert!(get("process_max_fds") >= get("process_open_fds"));
             assert!(get("process_cpu_seconds_total") >= 0.0);
         }
+    }
+
+    #[test]
+    fn an_upgrade_passes_on_the_counters_and_counts_no_descriptors() {
+        let [old, new] = ["1", "2"].map(|version| Metrics::new(version, "", "lb-1"));
+        old.listeners.for_worker("mqtt", "emqx", 0).accepted.add(2);
+        new.listeners.for_worker("mqtt", "emqx", 0).accepted.add(1);
+        assert!(!old.export().contains("\nprocess_"));
+        new.inherit(&old.export());
+        assert!(new.encode().contains("connections_accepted_total{listener=\"mqtt\"} 3\n"));
     }
 
     #[derive(Debug)]
