@@ -61,6 +61,12 @@ impl Lifecycle {
         let _elapsed = timeout_at(deadline, self.empty(&settings, deadline, others_serve)).await;
     }
 
+    /// A new process has taken over. This one's view of the tier is no longer updated, so it must not report problems from that view while
+    /// its connections move, which can take a minute.
+    pub(crate) fn mark_replaced(&self) {
+        self.phase.send_replace(InstancePhase::Draining);
+    }
+
     /// After a takeover and a signal: closes the remaining connections as in a drain.
     pub(crate) async fn finish(&self) {
         let settings = self.active_config.borrow().config.drain.clone();

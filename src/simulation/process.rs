@@ -349,8 +349,10 @@ impl Process {
         let (old, successor) = (Arc::clone(self), Arc::clone(&new.worker));
         self.threads.control.spawn(async move {
             let tasks = Tasks::default().on(old.threads.control.clone());
-            let cluster = old.upgrader.join_as_old_process(&old.api, &tasks).await.unwrap();
+            let cluster =
+                old.upgrader.join_as_old_process(&old.api, &old.lifecycle, &tasks).await.unwrap();
             *old.bound.lock() = Some(cluster.addr());
+            assert!(!old.lifecycle.phase.borrow().is_ready(), "it would report that it is alone");
             old.worker.move_to(&successor).await;
             let over = old.lifecycle.active_config.borrow().config.instance.handover_drain;
             old.lifecycle.close_remaining(over).await;

@@ -241,7 +241,7 @@ impl Upgrader {
         drain_signal: impl Future<Output = ()>,
     ) {
         let tasks = Tasks::default();
-        let cluster = self.join_as_old_process(api, &tasks).await;
+        let cluster = self.join_as_old_process(api, lifecycle, &tasks).await;
         let over = self.active_config.borrow().config.instance.handover_drain;
         let all_moved = Notify::new();
         let migrate = async {
@@ -275,12 +275,14 @@ impl Upgrader {
         tasks.end.cancel();
     }
 
-    /// Joins the cluster as a member that leaves, with the new process as a seed.
+    /// Stops being ready, and joins the cluster as a member that leaves, with the new process as a seed.
     pub(crate) async fn join_as_old_process(
         &self,
         api: &AdminApi,
+        lifecycle: &Lifecycle,
         tasks: &Tasks,
     ) -> Option<Cluster> {
+        lifecycle.mark_replaced();
         let config = self.active_config.borrow().config.clone();
         let mut settings = config.cluster?;
         let new_process = self.cluster.as_ref()?.addr();
