@@ -81,7 +81,25 @@ impl MigrationSender {
     }
 
     /// Moves all connections that can move now, and marks the others to move later.
+    ///
+    /// Each time a busy worker misses [`WORKER_TIMEOUT`], two batches meet in the queue, and one of them stays behind. On a large instance
+    /// these add up to thousands, which the closes of the remaining connections would reach before the first retry.
     pub(crate) async fn move_all(&mut self) {
+        loop {
+            let before = self.moved;
+            self.move_batches().await;
+            if self.moved - before < NewProcess::CONNECTIONS {
+                break;
+            }
+        }
+        if self.moved > 0 {
+            let connections = std::mem::take(&mut self.moved);
+            tracing::info!(connections, "connections moved to the new process");
+        }
+    }
+
+    /// Tries each connection once.
+    async fn move_batches(&mut self) {
         for registry in self.registries.clone() {
             let mut from = Some(0);
             while let Some(position) = from
@@ -102,10 +120,6 @@ impl MigrationSender {
                 // Where all connections have TLS, nothing else in this loop lets heartbeats go out.
                 tokio::task::yield_now().await;
             }
-        }
-        if self.moved > 0 {
-            let connections = std::mem::take(&mut self.moved);
-            tracing::info!(connections, "connections moved to the new process");
         }
     }
 
