@@ -7,6 +7,7 @@ use super::output::{
     PrintedEvents, busiest_table, client_reports, clients_table, event_lines, kick_lines,
     member_notes,
 };
+use super::rate::warn_of_wills;
 use super::remote::{AdminArgs, WideArgs, terminal_safe};
 use super::{print_line, try_print_line};
 use anyhow::bail;
@@ -94,7 +95,7 @@ pub(super) struct KickArgs {
     /// Treat the argument as a client id, even if it looks like an address
     #[arg(long)]
     id: bool,
-    /// Maximum number of connections closed per second, on the whole tier [default: drain.rate]
+    /// Maximum number of connections closed per second, on the whole tier [default: drain.rate, within admission]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     #[command(flatten)]
@@ -231,6 +232,7 @@ pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {
             );
         }
     }
+    warn_of_wills(&client, args.rate, |_| true);
     let response = client.kick(selector, args.id, args.rate)?;
     admin.show(&response, kick_lines)?;
     require_all(&client, &response.view()?.members)?;

@@ -7,6 +7,7 @@ use super::output::{
     instance_level_lines, kick_lines, left_out_lines, level_line, plain, reassigned_line, span,
 };
 use super::print_line;
+use super::rate::warn_of_wills;
 use super::remote::{AdminArgs, terminal_safe};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -38,7 +39,7 @@ pub(super) struct LevelArgs {
     /// Level the instances and not the brokers
     #[arg(long, conflicts_with_all = ["pool", "rules"])]
     instances: bool,
-    /// Maximum number of connections closed per second, on the whole tier [default: level.rate of the pool, or drain.rate]
+    /// Maximum number of connections closed per second, on the whole tier [default: level.rate of the pool, or drain.rate, within admission]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     #[command(flatten)]
@@ -48,6 +49,9 @@ pub(super) struct LevelArgs {
 pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
     let client = admin.client()?;
+    warn_of_wills(&client, args.rate, |pool| {
+        args.rules || args.pool.as_ref().is_none_or(|name| *name == pool.name)
+    });
     if args.instances {
         return level_instances(&client, args, &admin);
     }

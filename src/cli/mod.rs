@@ -18,6 +18,7 @@ mod manual;
 mod name;
 mod orders;
 pub(crate) mod output;
+mod rate;
 mod reload;
 mod remote;
 mod report;

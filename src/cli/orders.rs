@@ -4,6 +4,7 @@ use super::absent::require_delivery;
 use super::api_client::ApiResponse;
 use super::argument::{ArgumentError, span_of};
 use super::output::{drain_lines, empty_lines};
+use super::rate::warn_of_wills;
 use super::remote::AdminArgs;
 use super::wait::wait;
 use anyhow::Context as _;
@@ -33,7 +34,7 @@ pub(super) struct DrainArgs {
 /// What to empty, and how fast.
 #[derive(Debug, Args)]
 pub(super) struct EmptyArgs {
-    /// Maximum number of connections closed per second, on the whole tier [default: drain.rate]
+    /// Maximum number of connections closed per second, on the whole tier [default: drain.rate, within admission]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Fail if connections are left after this time; the command can be repeated, from any instance
@@ -123,8 +124,13 @@ pub(super) fn empty(args: &EmptyArgs, global: &AdminArgs) -> anyhow::Result<()> 
     let client = admin.client()?;
     let response = client.empty(&order, args.rate)?;
     admin.show(&response, empty_lines)?;
+    let emptied = response.view()?;
+    warn_of_wills(&client, args.rate, |pool| {
+        let mut brokers = pool.endpoints.iter().filter(|broker| broker.drain);
+        brokers.any(|broker| emptied.all_addresses().any(|address| *address == broker.address))
+    });
     let again = || client.empty(&order, args.rate)?.view();
-    wait(&admin, &response.view()?, args.timeout, Some(&again))
+    wait(&admin, &emptied, args.timeout, Some(&again))
 }
 
 pub(super) fn undrain(args: &EndpointArgs, global: &AdminArgs) -> anyhow::Result<()> {

@@ -7,6 +7,7 @@ use crate::running::listeners::ActiveListener;
 use std::sync::Arc;
 use tidegate_relay::listener::WorkerSlot;
 use tidegate_relay::relay::ConnectionView;
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 use tidegate_wire::network::Network;
 
@@ -45,6 +46,7 @@ impl Closer {
             key: JobKey::new(JobCause::Ban),
             selection: Selection::Repeated(Selector::Matching(Box::new(is_banned))),
             pace: JobPace::Rate(self.rate(None)),
+            admission: AdmissionRule::Ignore,
             until: until_finished(),
         });
     }

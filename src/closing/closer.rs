@@ -1,5 +1,6 @@
 //! The table of jobs, and the task that runs it.
 
+use super::admission::AdmissionLimits;
 use super::level::LevelTimer;
 use super::removed_pool::RemovedPools;
 use super::selection::{AnnouncedCloses, NextBatch, SelectedConnection, Selection, Selector};
@@ -10,10 +11,12 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_brokers::pool::Pool;
 use tidegate_relay::listener::WorkerSlot;
 use tidegate_relay::wills::Wills;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::tasks::Tasks;
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::down::AskedHosts;
 use tidegate_tier::closing::job::{JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
 use tidegate_tier::closing::rate::PeerJobs;
@@ -32,6 +35,7 @@ pub(super) struct CloseJob {
     pub(super) key: JobKey,
     pub(super) selection: Selection,
     pub(super) pace: JobPace,
+    pub(super) admission: AdmissionRule,
     pub(super) until: Until,
 }
 
@@ -145,10 +149,17 @@ impl Closer {
         if has_jobs {
             let (peers, now) = (self.peers(), now());
             table.review(&peers, now, |rule, progress| (rule.until)(progress));
-            table.close_due(&peers, hold_share, now, |key, connection, brake| match brake {
-                Some(brake) => self.announce(key, connection, brake, announced),
-                None => self.close(key.cause, &connection),
-            });
+            let limits = AdmissionLimits::new(self.pools.now(), &self.listeners, Pool::close_rates);
+            table.close_due(
+                &peers,
+                hold_share,
+                now,
+                |cause, connection| limits.close_rate(cause, &connection.chosen),
+                |key, connection, brake| match brake {
+                    Some(brake) => self.announce(key, connection, brake, announced),
+                    None => self.close(key.cause, &connection),
+                },
+            );
         }
         self.pools.jobs().publish(table.reports().collect());
         has_jobs
@@ -206,7 +217,7 @@ impl Closer {
         let mut selected = self.select_each(&repeated.collect::<Vec<_>>()).into_iter();
         let peers = self.peers();
         let mut count = 0;
-        for CloseJob { key, selection, pace, until } in jobs {
+        for CloseJob { key, selection, pace, admission, until } in jobs {
             let mut rule = JobRule { until, selector: None, next_batch: None };
             let connections = match selection {
                 Selection::Once(connections) => connections,
@@ -222,7 +233,7 @@ impl Closer {
             count += connections.len();
             // The time is read under the lock, so that it is not before the last step.
             let mut table = self.table.lock();
-            table.submit(JobRequest { key, pace, connections, rule }, &peers, now());
+            table.submit(JobRequest { key, pace, admission, connections, rule }, &peers, now());
             drop(table);
             self.submitted.notify_one();
         }

@@ -1,34 +1,79 @@
 //! Closes all connections of a process that ends: after a signal, or after a new process has taken over. This includes connections without
 //! a broker. The phases of the process are in `process::lifecycle`.
 
+use super::admission::{AdmissionLimits, close_rates_max};
 use super::closer::{CloseJob, Closer};
 use super::selection::{Selection, Selector};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_runtime::clock::now;
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase};
-use tidegate_tier::closing::stop::Stop;
+use tidegate_tier::closing::stop::{Stop, time_for_admission};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 impl Closer {
     /// Closes at `drain.rate`, which members that stop at the same time share, as far as each can finish in its time.
-    pub(crate) fn drain(self: &Arc<Self>, stop: Stop) -> DropGuard {
-        self.close_all(JobCause::Drain, stop.pace(now()))
+    pub(crate) fn drain(self: &Arc<Self>, stop: Stop, others_serve: bool) -> DropGuard {
+        if !others_serve {
+            // The clients have nowhere to go, so a slower stop would only delay the restart.
+            return self.close_all(JobCause::Drain, stop.pace(now()), AdmissionRule::Ignore);
+        }
+        let time = time_for_admission(stop.time);
+        self.check_time(JobCause::Drain, time);
+        self.close_all(JobCause::Drain, stop.pace(now()), AdmissionRule::FinishBy(now() + time))
     }
 
-    /// Closes evenly over this time.
+    /// Closes evenly over this time. No slower pace would meet that deadline, so `admission` changes nothing.
     pub(crate) fn drain_after_upgrade(self: &Arc<Self>, over: Duration) -> DropGuard {
-        self.close_all(JobCause::Upgrade, JobPace::Spread(over))
+        self.check_time(JobCause::Upgrade, over);
+        self.close_all(JobCause::Upgrade, JobPace::Spread(over), AdmissionRule::Ignore)
+    }
+
+    /// The check visits all connections, so it runs on the closer's thread.
+    fn check_time(self: &Arc<Self>, cause: JobCause, time: Duration) {
+        let closer = Arc::clone(self);
+        self.tasks.spawn(async move { closer.warn_of_wills(cause, time) });
+    }
+
+    /// Warns if a stop or an upgrade has too little `time` to close all connections within `admission`.
+    fn warn_of_wills(&self, cause: JobCause, time: Duration) {
+        let limits = AdmissionLimits::new(self.pools.now(), &self.listeners, close_rates_max);
+        if limits.is_empty() {
+            return;
+        }
+        let all = self.select(cause, |_| true);
+        let rates = all.iter().filter_map(|one| limits.close_rate(cause, &one.chosen));
+        let needed = Duration::from_secs_f64(rates.fold(0.0, |sum, rate| sum + rate.recip()));
+        if needed > time {
+            let key = if cause == JobCause::Upgrade {
+                "instance.handover_drain"
+            } else {
+                "drain.timeout"
+            };
+            tracing::warn!(
+                connections = all.len(),
+                within_s = time.as_secs(),
+                needed_s = needed.as_secs(),
+                "{key} is too short for admission, so brokers may publish the wills of clients that do not get back in; raise it to avoid that"
+            );
+        }
     }
 
     /// The job ends when the result is dropped.
-    fn close_all(self: &Arc<Self>, cause: JobCause, pace: JobPace) -> DropGuard {
+    fn close_all(
+        self: &Arc<Self>,
+        cause: JobCause,
+        pace: JobPace,
+        admission: AdmissionRule,
+    ) -> DropGuard {
         let end = CancellationToken::new();
         let guard = end.clone().drop_guard();
         let job = CloseJob {
             key: JobKey::new(cause),
             selection: Selection::Repeated(Selector::Matching(Box::new(|_| true))),
             pace,
+            admission,
             until: Box::new(move |_| JobPhase::closing_while(!end.is_cancelled()).into()),
         };
         let closer = Arc::clone(self);

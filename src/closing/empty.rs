@@ -6,6 +6,7 @@ use crate::running::pool_set::Pools;
 use std::sync::Arc;
 use tidegate_brokers::pool::Pool;
 use tidegate_runtime::clock::now;
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::empty::DrainGate;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::endpoint::EndpointId;
@@ -52,6 +53,7 @@ impl Closer {
             key: JobKey::of_pool(JobCause::Empty, pool.name()).with_target(&endpoint),
             selection: Selection::Repeated(Selector::on_endpoint(pool, endpoint)),
             pace: JobPace::Rate(self.rate(rate)),
+            admission: AdmissionRule::of_command(rate),
             until: Box::new(until),
         }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tidegate_brokers::pool::{FallbackSettings, Pool};
 use tidegate_relay::relay::ConnectionView;
 use tidegate_runtime::client_class::ClientClass;
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::health::fallback::FallbackChain;
 use tidegate_tier::health::snapshot::EndpointSnapshot;
@@ -44,6 +45,7 @@ impl Closer {
                 best.into_iter().map(|(_, connection)| connection).collect(),
             ),
             pace: JobPace::Rate(self.rate(None)),
+            admission: AdmissionRule::Keep,
             until: until_finished(),
         };
         self.submit(job) > 0
@@ -63,6 +65,7 @@ impl Closer {
             key: JobKey::of_pool(JobCause::Fallback, pool.name()),
             selection: Selection::Once(connections),
             pace: JobPace::Braked(settings.rate),
+            admission: AdmissionRule::Keep,
             until: Box::new(until),
         });
         let (pool, fallback) = (pool.name(), &settings.pool);

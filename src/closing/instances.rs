@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use tidegate_relay::wills::Wills;
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::clock::now;
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::instances::{InstanceLeveller, InstanceLoads, InstanceObstacle};
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::members::view::{Member, MemberState};
@@ -72,6 +73,7 @@ impl Closer {
             key: KEY,
             selection: Selection::Batches(Box::new(next_batch)),
             pace: JobPace::Rate(self.rate(rate)),
+            admission: AdmissionRule::of_command(rate),
             until: Box::new(until),
         });
     }

@@ -5,6 +5,7 @@ use super::selection::Selection;
 use tidegate_api::client_query::ClientSelector;
 use tidegate_relay::relay::ConnectionView;
 use tidegate_runtime::clock::now;
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 use tidegate_tier::closing::table::Job;
 
@@ -29,6 +30,7 @@ impl Closer {
             key,
             selection: Selection::Once(connections),
             pace: JobPace::Rate(self.rate(rate)),
+            admission: AdmissionRule::of_command(rate),
             until: until_finished(),
         })
     }

@@ -1,6 +1,7 @@
 //! Levels a pool: closes connections on endpoints that have more than their share, so that their clients connect to the others. An operator
 //! starts it, or `pools.NAME.level` does so automatically. Every member closes its own part.
 
+use super::admission::admitted_rate;
 use super::closer::{CloseJob, Closer};
 use super::selection::{SelectedConnection, Selection};
 use std::collections::VecDeque;
@@ -11,6 +12,7 @@ use tidegate_relay::wills::Wills;
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::clock::{now, wall_ms};
 use tidegate_tier::balance::level::{AffinityKey, EndpointLoad, preferred_endpoint};
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::closing::level::{
     LevelCandidate, LevelEndpoint, LevelObstacle, LevelPlan, LevelTolerance, REST,
@@ -80,7 +82,7 @@ impl Closer {
         }
         // Also if this instance closes none, because another run would count clients that are still reconnecting.
         let connections = self.choose(pool, &run, Duration::ZERO);
-        Ok(self.start(pool, run, connections, self.level_rate(name, rate), JobPace::Rate))
+        Ok(self.start(pool, run, connections, rate, JobPace::Rate))
     }
 
     /// How many connections of the tier [`Self::level`] would move.
@@ -113,7 +115,7 @@ impl Closer {
             {
                 let connections = self.choose(pool, &run, REST);
                 if !connections.is_empty() {
-                    self.start(pool, run, connections, level.rate, JobPace::Braked);
+                    self.start(pool, run, connections, None, JobPace::Braked);
                 }
             }
         }
@@ -184,14 +186,17 @@ impl Closer {
         pool: &Arc<Pool>,
         LevelRun { state, plan }: LevelRun,
         connections: VecDeque<SelectedConnection>,
-        rate: u32,
+        given_rate: Option<u32>,
         pace: fn(u32) -> JobPace,
     ) -> usize {
         if !connections.is_empty() {
             let (pool, connections, of_tier) = (pool.name(), connections.len(), plan.connections);
             tracing::info!(pool, connections, of_tier, "levelling connections");
         }
-        let mut brake = LevelBrake::new(state, plan, rate, self.wills.settings().hold, now());
+        let rate = self.level_rate(pool.name(), given_rate);
+        let expected_rate = given_rate.unwrap_or_else(|| admitted_rate(pool, rate));
+        let mut brake =
+            LevelBrake::new(state, plan, expected_rate, self.wills.settings().hold, now());
         let (levelled, wills) = (Arc::clone(pool), Arc::clone(&self.wills));
         let until = move |progress: &JobProgress| {
             let verdict = brake.review(&state_of(&levelled, &wills), progress);
@@ -206,6 +211,7 @@ impl Closer {
             key: key(pool.name()),
             selection: Selection::Once(connections),
             pace: pace(rate),
+            admission: AdmissionRule::of_command(given_rate),
             until: Box::new(until),
         })
     }

@@ -2,9 +2,10 @@
 //!
 //! The decisions are in `tidegate_tier::closing`. What a close means for client, broker and will is in `relay`.
 //!
-//! Reading order: `closer`, `selection`, `brake`, then any cause. A new cause needs a `JobCause`, its close reason in `selection`, and a file that
+//! Reading order: `closer`, `selection`, `admission`, `brake`, then any cause. A new cause needs a `JobCause`, its close reason in `selection`, and a file that
 //! submits a [`closer::CloseJob`]. If the cause becomes due by time alone, `sleep` has to keep the closer awake for it.
 
+mod admission;
 mod ban;
 mod brake;
 mod closer;
@@ -24,6 +25,7 @@ mod sleep;
 mod unfit;
 mod vanished;
 
+pub(crate) use admission::{admitted_rate, close_rate_max};
 pub(crate) use closer::Closer;
 pub(crate) use unfit::{api_key_problem, unfit_obstacle};
 pub(crate) use vanished::vanished_obstacle;

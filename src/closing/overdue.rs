@@ -4,6 +4,7 @@ use super::closer::{CloseJob, Closer, until_cancelled};
 use super::selection::{Selection, Selector};
 use std::collections::BTreeMap;
 use tidegate_brokers::pool::Pool;
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 use tidegate_tier::endpoint::EndpointId;
 
@@ -65,6 +66,7 @@ impl Closer {
             key,
             selection: Selection::Repeated((rule.selector)(pool, endpoint)),
             pace: JobPace::Braked(rate),
+            admission: AdmissionRule::Keep,
             until: until_cancelled(),
         });
         self.submit_all(jobs.collect());

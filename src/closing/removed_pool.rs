@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tidegate_relay::listener::WorkerSlot;
 use tidegate_runtime::clock::now;
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 
 /// Clients that are connecting to a broker are not counted for a moment, and a reload publishes its `drain.grace` after its pools.
@@ -43,6 +44,7 @@ impl Closer {
                         move |connection| connection.origin().pool == name,
                     ))),
                     pace: JobPace::Rate(self.rate(None)),
+                    admission: AdmissionRule::Keep,
                     until: until_cancelled(),
                 });
             }

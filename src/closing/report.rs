@@ -60,7 +60,7 @@ impl Closer {
             reason: close_reason(key.cause).label().to_owned(),
             phase: job.phase().label().to_owned(),
             why: job.pause().map(|pause| pause.to_string()),
-            rate: job.rate(),
+            rate: job.current_rate(),
             left: job.connections.len(),
             closed: job.closed(),
             age_s: now().saturating_duration_since(job.since()).as_secs(),

@@ -7,6 +7,7 @@ use crate::running::pool_set::Pools;
 use std::collections::HashMap;
 use tidegate_relay::listener::Settings;
 use tidegate_relay::relay::{ConnectionView, LEGACY_RULE};
+use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 use tidegate_tier::rules::Rule;
 use tidegate_wire::server_names::ServerNames;
@@ -47,6 +48,7 @@ impl Closer {
             key: JobKey::of_pool(JobCause::Rules, pool),
             selection: Selection::Once(connections),
             pace: JobPace::Rate(self.level_rate(pool, rate)),
+            admission: AdmissionRule::of_command(rate),
             until: until_finished(),
         })
     }

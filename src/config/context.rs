@@ -155,7 +155,7 @@ impl<'a> ConfigContext<'a> {
         self.diagnostics.borrow_mut().warnings.push(warning);
     }
 
-    /// Records a note about the files that a key names. Located like [`Self::mistake_at`].
+    /// Records a note about what follows from a key, or from the files that it names. Located like [`Self::mistake_at`].
     pub(super) fn note_at(&self, path: &str, message: impl fmt::Display) {
         let note = self.diagnostic(self.line_of(path), path, message);
         self.diagnostics.borrow_mut().notes.push(note);

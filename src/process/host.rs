@@ -8,6 +8,7 @@ use crate::running::limits::{
 use rustix::process::{Resource, getrlimit};
 use std::fmt;
 use std::net::{SocketAddr, UdpSocket};
+use tidegate_tier::closing::admission::shown_rate;
 use tidegate_tier::closing::stop::Stop;
 
 /// The host's limits. `None`: not readable, as in some containers.
@@ -124,9 +125,11 @@ pub fn foreign_addresses(config: &Config) -> Vec<HostFinding> {
 /// Gives no advice, because the number of clients is not known, and a larger stop only becomes faster.
 fn stop_in_order(config: &Config) -> HostFinding {
     let drain = &config.drain;
+    let admissions = config.pools.iter().filter_map(|pool| pool.pool.admission);
+    let limits = admissions.map(|admission| shown_rate(admission.close_rates_max().lowest()));
     let stop = Stop {
         connections: 0,
-        rate: drain.rate,
+        rate: limits.fold(drain.rate, u32::min),
         time: drain.timeout.saturating_sub(drain.delay + drain.grace),
         hold: config.goodbye.hold,
     };

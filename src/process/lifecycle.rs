@@ -108,7 +108,7 @@ impl Lifecycle {
             if job.is_none() && Instant::now() >= grace_ends {
                 let stop = self.stop(Instant::now(), deadline, others_serve());
                 warn_of_haste(&stop);
-                job = Some(self.closer.drain(stop));
+                job = Some(self.closer.drain(stop, others_serve()));
             }
             sleep(POLL_INTERVAL).await;
         }

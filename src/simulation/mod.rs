@@ -6,10 +6,11 @@
 //! Reading order: `threads` (time and its cost), `network`, `devices`, `brokers`, `logins`, `incidents` and `subscribers` (the
 //! surroundings), `worker` and `process` (an
 //! instance), `plain` (the reference), `world` (what a test can do), `judge` (what was promised). Then the tests: `generated`, `floor`,
-//! `holds`, `jobs`, `limits`, `scale`, `splits`.
+//! `admission`, `holds`, `jobs`, `limits`, `scale`, `splits`.
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test --lib simulation::generated` replays one seed. `scripts/sim.sh` runs everything in full size.
 
+mod admission;
 mod brokers;
 mod devices;
 mod floor;

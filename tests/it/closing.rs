@@ -440,3 +440,25 @@ async fn level_stops_when_clients_with_wills_stay_away() {
     assert_eq!(closing["jobs"][0]["phase"], "resting", "{closing}");
     assert!(closing["jobs"][0]["closed"].as_u64().unwrap() < 40, "{closing}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admission_slows_a_job_and_a_rate_above_it_wins_with_a_warning() {
+    let brokers = brokers().await;
+    let addresses = brokers.each_ref().map(FakeBroker::addr);
+    let tier = start(1, addresses, "admission.connects_per_second = 5").await;
+    let mut fleet = Fleet::default();
+    fleet.join(&tier.dialer(0), "c", 12).await;
+    set_drain(&tier, 1, addresses[1], false).await;
+    let began = Instant::now();
+    post(&tier, &format!("endpoints/{}/empty", addresses[0])).await;
+    fleet.wait_closed(10).await;
+    assert!(began.elapsed() >= 2 * SECOND, "{:?}", began.elapsed());
+
+    let broker = addresses[0].to_string();
+    for [command, target] in [["empty", &broker], ["kick", "c-0"], ["level", "brokers"]] {
+        for (rate, warns) in [("5", true), ("4", false)] {
+            let (_, text) = run_cli(&tier, 0, &[command, target, "--rate", rate]);
+            assert_eq!(text.contains("above the 4 a second that admission"), warns, "{text}");
+        }
+    }
+}

@@ -131,6 +131,9 @@ pub struct PoolView {
     // The first release has no levelling.
     #[cfg_attr(test, schemars(with = "LevelView"))]
     pub level: Option<LevelView>,
+    /// The most connections per second that planned closes take from `admission`; none without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub close_rate_max: Option<u32>,
     /// Where clients go while no broker takes them; none without a fallback.
     pub fallback: Option<FallbackView>,
     /// Where the endpoints come from.

@@ -1,6 +1,6 @@
 //! Builds the admin API's views of pools and members.
 
-use crate::closing::{Closer, unfit_obstacle, vanished_obstacle};
+use crate::closing::{Closer, admitted_rate, close_rate_max, unfit_obstacle, vanished_obstacle};
 use crate::running::fingerprint::combine;
 use crate::running::pools::RunningPool;
 use std::time::Duration;
@@ -54,12 +54,8 @@ pub(crate) fn pool_view(
             let spreads = groups.into_iter().map(SpreadView::of);
             spreads.max_by(|a, b| a.connections.total_cmp(&b.connections)).unwrap_or_default()
         },
-        level: Some(match closer.excess(&running.pool) {
-            Ok(connections) => {
-                LevelView { connections, rate: closer.level_rate(name, None), obstacle: None }
-            }
-            Err(why) => LevelView { obstacle: Some(why.to_string()), ..LevelView::default() },
-        }),
+        level: Some(level_view(running, closer)),
+        close_rate_max: close_rate_max(&running.pool),
         fallback: running.pool.fallback().status().map(|(settings, since)| {
             let now = Instant::now().into_std();
             let on_for = since.map(|since| now.saturating_duration_since(since));
@@ -98,6 +94,16 @@ pub(crate) fn pool_view(
                 endpoint
             })
             .collect(),
+    }
+}
+
+fn level_view(running: &RunningPool, closer: &Closer) -> LevelView {
+    match closer.excess(&running.pool) {
+        Ok(connections) => {
+            let rate = admitted_rate(&running.pool, closer.level_rate(running.pool.name(), None));
+            LevelView { connections, rate, obstacle: None }
+        }
+        Err(why) => LevelView { obstacle: Some(why.to_string()), ..LevelView::default() },
     }
 }
 

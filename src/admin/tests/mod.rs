@@ -140,6 +140,7 @@ impl AdminBackend for FakeBackend {
             policy: "least-connections".into(),
             zone: Some("eu-1a".into()),
             snapshot: 7,
+            close_rate_max: Some(80),
             own_connections: 3,
             cluster_connections: 9,
             spread: SpreadView::default(),

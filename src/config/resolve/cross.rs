@@ -2,7 +2,7 @@
 
 use super::listener::COMPARED_MAX;
 use super::pool::AFFINITIES;
-use super::{ConflictIndex, ListenerSettings, addresses, capacity, legacy, timeouts};
+use super::{ConflictIndex, ListenerSettings, addresses, capacity, deadlines, legacy, timeouts};
 use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
 use crate::config::settings::{Config, PoolConfig};
@@ -26,6 +26,7 @@ pub(super) fn check(
     for pool in &config.pools {
         let listeners = listeners_of.get(pool.pool.name.as_str());
         affinity(context, pool, listeners.map_or(&[], Vec::as_slice));
+        deadlines::check(context, config, pool, listeners.map_or(&[], Vec::as_slice));
         let is_fallback = used_as_fallback.contains(&pool.pool.name);
         if !config.listeners.is_empty() && listeners.is_none() && !is_fallback {
             let message = "no listener uses this pool";

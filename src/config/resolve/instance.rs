@@ -298,7 +298,7 @@ pub(super) fn drain(table: &ConfigTable<'_>) -> DrainSettings {
             integer(1..=1_000_000).or(default.rate),
             "Connections closed per second once grace has passed, or more if timeout would be missed. It is the rate of the whole tier, \
              also for `empty`, `kick`, bans, brokers that are down and removed pools. Lower it when the brokers' authentication cannot \
-             follow.",
+             follow. A pool's admission lowers it to 80 % of its connects_per_second.",
         ),
         timeout: table.key(
             "timeout",

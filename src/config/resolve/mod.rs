@@ -8,6 +8,7 @@ mod bans;
 pub(super) mod capacity;
 mod cluster;
 mod cross;
+mod deadlines;
 mod former;
 mod goodbye;
 mod health;

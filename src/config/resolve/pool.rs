@@ -214,7 +214,8 @@ fn admission(table: &ConfigTable<'_>) -> Option<AdmissionSettings> {
     let connects_per_second = table.key(
         "connects_per_second",
         integer(1..=1_000_000).required("2000", what),
-        "New connections per second for all brokers of the pool together. Set it below what the broker cluster can take.",
+        "New connections per second for all brokers of the pool together. Set it below what the broker cluster can take. Planned \
+         closes use at most 80 % of it, even if drain.rate is higher.",
     );
     let handshakes_per_second = table.key(
         "handshakes_per_second",

@@ -154,6 +154,10 @@ impl Intake {
         self.with_queue(|admission_queue, _| admission_queue.record_answer(latency));
     }
 
+    pub(super) fn close_rate(&self) -> Option<f64> {
+        self.with_queue(AdmissionQueue::close_rate)
+    }
+
     pub(super) fn report(&self) -> Option<DemandReport> {
         self.with_queue(AdmissionQueue::report)
     }

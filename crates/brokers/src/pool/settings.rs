@@ -4,6 +4,7 @@ use super::{FallbackSettings, Zones};
 use std::net::IpAddr;
 use std::time::Duration;
 use tidegate_tier::admission::Budget;
+use tidegate_tier::closing::admission::{CloseRates, close_rate_max};
 
 pub use tidegate_tier::balance::{Affinity, Policy};
 pub use tidegate_tier::health::outlier::OutlierSettings;
@@ -134,6 +135,14 @@ pub struct AdmissionSettings {
 }
 
 impl AdmissionSettings {
+    /// How fast it allows planned closes at best.
+    pub fn close_rates_max(&self) -> CloseRates {
+        CloseRates {
+            connects: close_rate_max(self.connects_per_second),
+            handshakes: self.handshakes_per_second.map(close_rate_max),
+        }
+    }
+
     pub(super) const fn connects(&self) -> Budget {
         Budget {
             per_second: self.connects_per_second,

@@ -37,6 +37,16 @@ impl ChosenConnection {
         self.connection.waker.key
     }
 
+    /// Its listener and its pool.
+    pub fn origin(&self) -> &ConnectionOrigin {
+        self.connection.origin()
+    }
+
+    /// Whether its client has made a TLS handshake with this instance.
+    pub fn has_tls(&self) -> bool {
+        self.connection.details().tls.is_some()
+    }
+
     /// The key of its client id, by which the client's return is recognised, and when the connection began.
     pub fn client_key(&self) -> Option<(WillKey, Instant)> {
         let id = self.connection.details().keys(self.connection.origin()).id?;

@@ -4,6 +4,7 @@ use super::pace::AdmissionPacer;
 use super::{
     BudgetShare, DemandReport, FairQueue, KnownClients, Prefixes, QueuedClient, SourceKey,
 };
+use crate::closing::admission::BudgetLoad;
 use crate::members::record::MemberTag;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -173,6 +174,19 @@ impl AdmissionQueue {
             let per_second = pace.per_second();
             self.share.set_budget(per_second, now);
         }
+    }
+
+    /// How many connections the tier may now close per second, if their clients come back through this budget.
+    pub fn close_rate(&mut self, now: Instant) -> f64 {
+        self.adapt_budget(now);
+        let configured = self.budget.per_second;
+        let demand = self.share.tier_demand(now);
+        let mut budget = self.share.budget();
+        // The adaptive budget of a member without new clients, as in a stop, never grows. The others report no limit at this demand.
+        if self.pace.as_ref().is_some_and(|pace| !pace.is_informed()) {
+            budget = budget.max(demand.min(configured.into()));
+        }
+        BudgetLoad { configured, budget, demand }.close_rate()
     }
 
     /// Number of waiting clients.

@@ -35,6 +35,11 @@ impl AdmissionPacer {
         if self.has_samples && self.rate.is_settled() { self.per_second() } else { 0.0 }
     }
 
+    /// Whether the rate rests on anything: on recent clients of this member, or on a limit that a member has found.
+    pub(super) const fn is_informed(&self) -> bool {
+        self.has_samples || self.rate.is_settled()
+    }
+
     /// Records the latency of an accepted client; `None`: the broker was busy or did not answer.
     pub(super) fn record_answer(&mut self, latency: Option<Duration>) {
         match latency {

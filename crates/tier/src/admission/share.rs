@@ -178,6 +178,11 @@ impl BudgetShare {
         self.peers.retain(|peer| is_there(peer.tag));
     }
 
+    /// The demand of all members.
+    pub(super) fn tier_demand(&self, now: Instant) -> f64 {
+        self.demand(now) + self.peer_demand()
+    }
+
     fn demand(&self, now: Instant) -> f64 {
         self.arrivals.at(now) + f64::from(self.waiting)
     }

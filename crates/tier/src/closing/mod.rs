@@ -3,9 +3,10 @@
 //! Each cause is a job in one table. The members publish which jobs they run, so all jobs of the tier share one rate without a leader.
 //! [`goodbye`] has the steps of a single close. What happens to the client's will afterwards is not decided here.
 //!
-//! Reading order: [`job`], [`table`], [`rate`], [`brake`]. Then the causes that have rules of their own: [`empty`], [`down`], [`vanished`], [`unfit`],
+//! Reading order: [`job`], [`table`], [`rate`], [`admission`], [`brake`]. Then the causes that have rules of their own: [`empty`], [`down`], [`vanished`], [`unfit`],
 //! [`level`] with [`level_brake`], [`instances`], [`stop`].
 
+pub mod admission;
 pub mod brake;
 pub mod down;
 pub mod empty;

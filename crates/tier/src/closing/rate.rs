@@ -3,6 +3,7 @@
 //! Together the jobs close no faster than the fastest of them may. Each job gets an equal part of that, up to its own rate, and the members
 //! that run it share that part equally. A member that has finished no longer reports the job, which leaves its part to the others.
 
+use super::admission::YIELDING_PART;
 use super::job::{JobCause, JobKey};
 use crate::members::view::ClusterView;
 use std::collections::BTreeMap;
@@ -107,6 +108,46 @@ impl PeerJobs {
         }
         RateLimits { drain, other: equal_part(by_tag.into_values().collect()).min(drain) }
     }
+
+    /// The jobs that share what `admission` allows. `own`: the jobs of this member.
+    pub(super) fn competing(&self, own: impl Iterator<Item = JobReport>) -> CompetingJobs {
+        let [drain, upgrade] =
+            [JobCause::Drain, JobCause::Upgrade].map(|cause| JobKey::new(cause).tag());
+        let mut by_tag = BTreeMap::new();
+        let mut upgrades = 0.0;
+        for JobReport { tag, rate, .. } in own.chain(self.reports().copied()) {
+            if tag == upgrade {
+                upgrades += f64::from(rate);
+            } else {
+                let known = by_tag.entry(tag).or_default();
+                *known = rate.max(*known);
+            }
+        }
+        let drain = by_tag.remove(&drain).map_or(0.0, f64::from);
+        let mut others: Vec<_> = by_tag.into_values().collect();
+        others.sort_unstable();
+        CompetingJobs { upgrades, drain, others }
+    }
+}
+
+/// The rates of all jobs of the tier. Reports name no pool, so each job is taken to compete for every pool's `admission`.
+#[derive(Debug)]
+pub(super) struct CompetingJobs {
+    upgrades: f64,
+    drain: f64,
+    /// Ascending.
+    others: Vec<u32>,
+}
+
+impl CompetingJobs {
+    /// One job's part of `limit`. Upgrades and stops have a deadline, so they are served first.
+    pub(super) fn part(&self, cause: JobCause, limit: f64) -> f64 {
+        let least = limit * YIELDING_PART;
+        if cause == JobCause::Drain {
+            return least.max(limit - self.upgrades);
+        }
+        divide(least.max(limit - self.upgrades - self.drain), &self.others)
+    }
 }
 
 /// Connections per second, for one job.
@@ -120,7 +161,12 @@ pub(super) struct RateLimits {
 /// The most that one job gets of the highest rate.
 fn equal_part(mut rates: Vec<u32>) -> f64 {
     rates.sort_unstable();
-    let mut unused = f64::from(rates.last().copied().unwrap_or(0));
+    divide(rates.last().copied().unwrap_or(0).into(), &rates)
+}
+
+/// The most that one job gets of `total`. `rates` are ascending.
+fn divide(total: f64, rates: &[u32]) -> f64 {
+    let mut unused = total;
     let mut part = unused;
     // Slow jobs leave the rest of their part to the faster ones.
     for (index, rate) in rates.iter().enumerate() {

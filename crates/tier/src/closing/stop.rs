@@ -7,6 +7,15 @@ use std::time::{Duration, Instant};
 /// The last clients are closed this long before the deadline.
 const MARGIN: Duration = Duration::from_secs(1);
 
+/// Where `admission` slows a stop, its last clients get this long to come back and be admitted. A whole hold would force more closes into
+/// less time, and those that the budget cannot take lose their holds anyway.
+const RETURN_TIME: Duration = Duration::from_secs(10);
+
+/// How long `admission` may stretch the closes of a stop that has this `time`, as in [`Stop::time`].
+pub fn time_for_admission(time: Duration) -> Duration {
+    time.saturating_sub(RETURN_TIME).max(time / 2)
+}
+
 /// An instance that is about to close all its connections.
 #[derive(Clone, Copy, Debug)]
 pub struct Stop {
@@ -50,6 +59,7 @@ impl Stop {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::closing::admission::AdmissionRule;
     use crate::closing::job::{JobCause, JobKey};
     use crate::closing::rate::PeerJobs;
     use crate::closing::table::{JobRequest, JobTable, STEP};
@@ -67,11 +77,16 @@ mod tests {
 
     /// The closes of each second until the deadline.
     fn closes(stop: Stop) -> Vec<usize> {
+        closes_below(stop, None)
+    }
+
+    fn closes_below(stop: Stop, limit: Option<f64>) -> Vec<usize> {
         let (start, peers) = (start(), PeerJobs::default());
         let mut table = JobTable::new(1);
         let request = JobRequest {
             key: JobKey::new(JobCause::Drain),
             pace: stop.pace(start),
+            admission: AdmissionRule::FinishBy(start + time_for_admission(stop.time)),
             connections: vec![(); stop.connections].into(),
             rule: (),
         };
@@ -82,10 +97,16 @@ mod tests {
             let mut closed = 0;
             for _ in 0..10 {
                 now += STEP;
-                table.close_due(&peers, 1.0, now, |_, (), _| {
-                    closed += 1;
-                    true
-                });
+                table.close_due(
+                    &peers,
+                    1.0,
+                    now,
+                    |_, ()| limit,
+                    |_, (), _| {
+                        closed += 1;
+                        true
+                    },
+                );
             }
             seconds.push(closed);
         }
@@ -107,6 +128,18 @@ mod tests {
             let seconds = closes(stop(connections));
             assert_eq!(seconds[..27].iter().sum::<usize>(), connections);
             assert!(seconds.iter().all(|closed| *closed <= connections / 20), "{seconds:?}");
+        }
+    }
+
+    #[test]
+    fn a_stop_exceeds_admission_only_as_far_as_its_deadline_requires() {
+        for (connections, per_second) in [(1000, 80), (3440, 80), (4300, 100), (43_000, 1000)] {
+            let seconds = closes_below(stop(connections), Some(80.0));
+            assert_eq!(seconds[..43].iter().sum::<usize>(), connections);
+            assert!(
+                seconds[1..].iter().all(|closed| *closed <= per_second * 21 / 20),
+                "{seconds:?}"
+            );
         }
     }
 

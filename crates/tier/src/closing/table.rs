@@ -2,6 +2,7 @@
 //!
 //! The table owns the connections that a job has selected, so a job that ends leaves nothing behind.
 
+use super::admission::{AdmissionRule, CloseAllowance, shown_rate};
 use super::brake::{BrakePause, MoveBrake};
 use super::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
 use super::rate::{JobReport, PeerJobs};
@@ -32,6 +33,8 @@ pub struct JobRequest<C, R> {
     pub key: JobKey,
     /// How fast it closes.
     pub pace: JobPace,
+    /// Whether it slows down for `admission`.
+    pub admission: AdmissionRule,
     /// In the order of closing.
     pub connections: VecDeque<C>,
     /// Is passed to the caller in each step.
@@ -47,6 +50,10 @@ pub struct Job<C, R> {
     pub rule: R,
     pace: JobPace,
     rate: u32,
+    admission: AdmissionRule,
+    allowance: CloseAllowance,
+    /// What `admission` has allowed it over the tier, for its latest connection.
+    admitted_rate: f64,
     phase: JobPhase,
     since: Instant,
     closed: usize,
@@ -64,6 +71,11 @@ impl<C, R> Job<C, R> {
     /// Its rate over the tier, per second.
     pub const fn rate(&self) -> u32 {
         self.rate
+    }
+
+    /// The same, or less while `admission` slows it.
+    pub fn current_rate(&self) -> u32 {
+        self.rate.min(shown_rate(self.admitted_rate))
     }
 
     /// The result of the last review.
@@ -160,7 +172,7 @@ impl<C, R> JobTable<C, R> {
 
     /// Adds a job, or replaces the one with the same key. An unfinished one keeps its progress, so repeating a request gains no speed.
     pub fn submit(&mut self, request: JobRequest<C, R>, peers: &PeerJobs, now: Instant) {
-        let JobRequest { key, pace, connections, rule } = request;
+        let JobRequest { key, pace, admission, connections, rule } = request;
         let (rate, schedule) = match pace {
             JobPace::Rate(rate) | JobPace::Braked(rate) | JobPace::RateUntil { rate, .. } => {
                 (rate, None)
@@ -175,6 +187,9 @@ impl<C, R> JobTable<C, R> {
             rule,
             pace,
             rate,
+            admission,
+            allowance: CloseAllowance::new(now),
+            admitted_rate: f64::INFINITY,
             phase: JobPhase::Closing,
             since: now,
             closed: 0,
@@ -193,8 +208,8 @@ impl<C, R> JobTable<C, R> {
             brake.or_insert_with(|| MoveBrake::new(patience, now)).restart(patience, now);
         }
         if let Some(former) = self.unfinished(&key, peers) {
-            let Job { since, closed, closed_at, stepped_at, credit, .. } = *former;
-            job = Job { since, closed, closed_at, stepped_at, credit, ..job };
+            let Job { allowance, since, closed, closed_at, stepped_at, credit, .. } = *former;
+            job = Job { allowance, since, closed, closed_at, stepped_at, credit, ..job };
         }
         self.jobs.insert(key, job);
     }
@@ -250,14 +265,17 @@ impl<C, R> JobTable<C, R> {
 
     /// Passes the connections that are due to `close`, with the brake that has to learn of them. If that returns `false`, the connection
     /// had ended and does not count. Jobs that can wait keep to `hold_share` of their rate: see [`crate::wills::load`].
+    /// `close_rate` returns the limit for a connection whose client comes back through a budget: see [`super::admission`].
     pub fn close_due(
         &mut self,
         peers: &PeerJobs,
         hold_share: f64,
         now: Instant,
+        close_rate: impl Fn(JobCause, &C) -> Option<f64>,
         mut close: impl FnMut(&JobKey, C, Option<&mut MoveBrake>) -> bool,
     ) {
         let limits = peers.rate_max(self.reports());
+        let competing = peers.competing(self.reports());
         for (key, job) in &mut self.jobs {
             // Each member plans its part of a levelling from the counts, so they must not change before all have the request.
             if key.cause == JobCause::Level && job.is_new(now) {
@@ -273,11 +291,21 @@ impl<C, R> JobTable<C, R> {
             };
             let mut due = job.due(rate_max.min(f64::from(job.rate)) * share, now);
             let mut brake = job.brake(key, &mut self.brakes);
+            let rate_min = job.admission.rate_min(job.connections.len(), now);
             while due > 0
                 && brake.as_deref().is_none_or(MoveBrake::allows_close)
                 && let Some(connection) = job.connections.pop_front()
             {
+                let part = close_rate(key.cause, &connection)
+                    .map_or(f64::INFINITY, |limit| competing.part(key.cause, limit));
+                job.admitted_rate = part.max(rate_min);
+                let own_rate = rate_min.max(part * share);
+                let Some(allowance) = job.allowance.after_close(own_rate, STEP_MAX, now) else {
+                    job.connections.push_front(connection);
+                    break;
+                };
                 if close(key, connection, brake.as_deref_mut()) {
+                    job.allowance = allowance;
                     due -= 1;
                     job.closed += 1;
                     job.closed_at = Some(now);

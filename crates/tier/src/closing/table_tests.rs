@@ -13,18 +13,31 @@ struct Member {
     table: JobTable<Rc<bool>, JobPhase>,
     peers: PeerJobs,
     hold_share: f64,
+    admission: AdmissionRule,
+    close_rate: Option<f64>,
     now: Instant,
 }
 
 impl Member {
     fn new() -> Self {
-        Self { table: JobTable::new(1), peers: PeerJobs::default(), hold_share: 1.0, now: start() }
+        Self {
+            table: JobTable::new(1),
+            peers: PeerJobs::default(),
+            hold_share: 1.0,
+            admission: AdmissionRule::Keep,
+            close_rate: None,
+            now: start(),
+        }
     }
 
     fn submit(&mut self, key: JobKey, pace: JobPace, count: usize, rule: JobPhase) -> Rc<bool> {
         let open = Rc::new(true);
         let connections = vec![Rc::clone(&open); count].into();
-        self.table.submit(JobRequest { key, pace, connections, rule }, &self.peers, self.now);
+        self.table.submit(
+            JobRequest { key, pace, admission: self.admission, connections, rule },
+            &self.peers,
+            self.now,
+        );
         open
     }
 
@@ -35,10 +48,16 @@ impl Member {
         self.table.review(&self.peers, self.now, |rule, progress| {
             if progress.is_finished { JobPhase::Ended } else { *rule }.into()
         });
-        self.table.close_due(&self.peers, self.hold_share, self.now, |_, is_open, _| {
-            closed += usize::from(*is_open);
-            *is_open
-        });
+        self.table.close_due(
+            &self.peers,
+            self.hold_share,
+            self.now,
+            |_, _| self.close_rate,
+            |_, is_open, _| {
+                closed += usize::from(*is_open);
+                *is_open
+            },
+        );
         closed
     }
 
@@ -172,11 +191,17 @@ fn a_paused_job_leaves_the_rate_to_others_and_still_tries_a_client_after_a_minut
             member.now += STEP;
             member.table.review(&member.peers, member.now, |rule, _| (*rule).into());
             let before = closed;
-            member.table.close_due(&member.peers, 1.0, member.now, |_, _, brake| {
-                brake.unwrap().record_close(EntryNumber::for_test(closed));
-                closed += 1;
-                true
-            });
+            member.table.close_due(
+                &member.peers,
+                1.0,
+                member.now,
+                |_, _| None,
+                |_, _, brake| {
+                    brake.unwrap().record_close(EntryNumber::for_test(closed));
+                    closed += 1;
+                    true
+                },
+            );
             for client in (before..closed).map(EntryNumber::for_test) {
                 let outcome = MoveOutcome { job: key.tag(), client, is_in: false, is_first: true };
                 member.table.record_return(outcome);
@@ -188,4 +213,46 @@ fn a_paused_job_leaves_the_rate_to_others_and_still_tries_a_client_after_a_minut
     assert_eq!(member.table.get(&key).unwrap().phase(), JobPhase::Paused);
     assert_eq!(member.table.reports().count(), 0);
     assert_eq!(closed_after(&mut member, 2), 4);
+}
+
+#[test]
+fn a_job_follows_the_limit_of_admission_as_it_changes() {
+    let mut member = Member::new();
+    member.submit(KICK, JobPace::Rate(500), 50_000, JobPhase::Closing);
+    for (limit, expected) in [(Some(80.0), 800), (Some(0.8), 8), (Some(900.0), 5000), (None, 5000)]
+    {
+        member.close_rate = limit;
+        member.run(1);
+        assert!(member.run(10).abs_diff(expected) <= 1, "{limit:?}");
+    }
+}
+
+#[test]
+fn jobs_share_that_limit_after_those_with_a_deadline() {
+    for (cause, peers, rate, expected) in [
+        (JobCause::Kick, 3, 500, 200),
+        (JobCause::Empty, 3, 500, 400),
+        (JobCause::Level, 3, 20, 600),
+        (JobCause::Upgrade, 2, 30, 200),
+        (JobCause::Drain, 1, 500, 80),
+    ] {
+        let mut member = Member { close_rate: Some(80.0), ..Member::new() };
+        member.add_peers(peers, &JobKey::new(cause), rate);
+        member.submit(KICK, JobPace::Rate(500), 5000, JobPhase::Closing);
+        member.run(1);
+        assert!(member.run(10).abs_diff(expected) <= 1, "{cause:?}");
+    }
+}
+
+#[test]
+fn a_repeated_command_exceeds_that_limit_only_with_a_rate_of_its_own() {
+    for (rate, expected) in [(None, 82), (Some(500), 5000)] {
+        let admission = AdmissionRule::of_command(rate);
+        let mut member = Member { close_rate: Some(8.0), admission, ..Member::new() };
+        let steps = (0..100).map(|_| {
+            member.submit(KICK, JobPace::Rate(500), 100, JobPhase::Closing);
+            member.step(STEP)
+        });
+        assert_eq!(steps.sum::<usize>(), expected);
+    }
 }

@@ -1,0 +1,131 @@
+//! Keeps planned closes below the `admission` of the pool that their clients come back to.
+//!
+//! A client's return cancels its will only once it is admitted. Closing faster than that makes the tier refuse the clients that it has
+//! just closed, until their holds expire. The limit is read for each connection when its turn comes, so it follows reloads and an adaptive
+//! budget, and a job that spans several pools is slow only for the clients of a limited one.
+
+use std::time::{Duration, Instant};
+
+/// The part of the configured budget that planned closes may use. The rest is for other clients.
+const CLOSES_PART: f64 = 0.8;
+
+/// An adaptive budget starts at a twentieth, and grows only while clients wait for it. Closes that stayed below it would keep it there.
+const ADAPTIVE_LEAD: f64 = 1.2;
+
+/// Demand is the arrivals of a second plus the waiting clients. At this many budgets, a new client waits for about a second.
+const CROWDED: f64 = 2.0;
+
+/// The part of its limit that a job keeps while it gives way, so that no flood of clients stops it altogether.
+pub(super) const YIELDING_PART: f64 = 0.1;
+
+/// The most planned closes per second for a configured budget.
+pub fn close_rate_max(per_second: u32) -> f64 {
+    f64::from(per_second) * CLOSES_PART
+}
+
+/// A rate as operators see it: whole, and at least 1.
+pub fn shown_rate(rate: f64) -> u32 {
+    u32::try_from(crate::balance::whole(rate)).unwrap_or(u32::MAX).max(1)
+}
+
+/// Planned closes per second that the budgets of a pool allow, over the tier.
+#[derive(Clone, Copy, Debug)]
+pub struct CloseRates {
+    /// For all its clients.
+    pub connects: f64,
+    /// For those with TLS, if handshakes are limited. None is taken to resume its session.
+    pub handshakes: Option<f64>,
+}
+
+impl CloseRates {
+    /// The rate that is safe for any client.
+    pub fn lowest(self) -> f64 {
+        self.connects.min(self.handshakes.unwrap_or(f64::INFINITY))
+    }
+}
+
+/// One budget of the tier at this moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BudgetLoad {
+    /// Clients per second, as configured.
+    pub(crate) configured: u32,
+    /// The same, or less if it is adaptive.
+    pub(crate) budget: f64,
+    /// Of all members.
+    pub(crate) demand: f64,
+}
+
+impl BudgetLoad {
+    /// Planned closes per second, over the tier.
+    pub(crate) fn close_rate(self) -> f64 {
+        let rate = close_rate_max(self.configured).min(self.budget * ADAPTIVE_LEAD);
+        if self.demand > self.budget * CROWDED { rate * YIELDING_PART } else { rate }
+    }
+}
+
+/// Whether a job keeps to that limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AdmissionRule {
+    /// It takes as long as that needs.
+    Keep,
+    /// It exceeds the limit only as far as it must to close its last connection by then.
+    FinishBy(Instant),
+    /// An operator has chosen its pace, or its clients do not come back.
+    Ignore,
+}
+
+impl AdmissionRule {
+    /// For a command, with its `--rate`.
+    pub const fn of_command(rate: Option<u32>) -> Self {
+        if rate.is_some() { Self::Ignore } else { Self::Keep }
+    }
+
+    /// The rate below which no limit slows a member that has `left` connections to close.
+    pub(super) fn rate_min(self, left: usize, now: Instant) -> f64 {
+        match self {
+            Self::Keep => 0.0,
+            Self::FinishBy(end) if now < end => left as f64 / (end - now).as_secs_f64(),
+            Self::FinishBy(_) | Self::Ignore => f64::INFINITY,
+        }
+    }
+}
+
+/// The time that a job has saved up. Each close takes `1 / rate` of it, so the rate may differ from one close to the next.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CloseAllowance {
+    saved_s: f64,
+    at: Instant,
+}
+
+impl CloseAllowance {
+    /// The first close need not wait: a `kick` of one client takes effect at once.
+    pub(super) const fn new(now: Instant) -> Self {
+        Self { saved_s: f64::INFINITY, at: now }
+    }
+
+    /// What is left after one more close, which is at most `burst`. `None`: it is too early.
+    pub(super) fn after_close(self, rate: f64, burst: Duration, now: Instant) -> Option<Self> {
+        let saved_s = self.saved_s + now.duration_since(self.at).as_secs_f64() - rate.recip();
+        (saved_s >= 0.0).then(|| Self { saved_s: saved_s.min(burst.as_secs_f64()), at: now })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closes_leave_a_fifth_lead_an_adaptive_budget_and_give_way_to_a_queue() {
+        for (budget, demand, expected) in [
+            (100.0, 0.0, 80),
+            (100.0, 200.0, 80),
+            (100.0, 201.0, 8),
+            (5.0, 0.0, 6),
+            (90.0, 0.0, 80),
+            (50.0, 101.0, 6),
+        ] {
+            let load = BudgetLoad { configured: 100, budget, demand };
+            assert_eq!(shown_rate(load.close_rate()), expected, "{load:?}");
+        }
+    }
+}
