@@ -96,6 +96,25 @@ tests:
           - labels: 'ALERTS{alertname="TidegateSourcePorts",alertstate="firing",severity="warning",namespace="x",instance="a:9090",pool="emqx",endpoint="b1"}'
             value: 1
 
+  # Local ports: both have 12 000 connections to a broker, and x has a kernel on which only half of the ports are fast.
+  - interval: 15s
+    input_series:
+      - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x60'}
+      - {series: 'tidegate_endpoint_source_ports_free{namespace="x",instance="a:9090",pool="emqx",endpoint="b1"}', values: '16232x40'}
+      - {series: 'tidegate_endpoint_source_ports_fast_free{namespace="x",instance="a:9090",pool="emqx",endpoint="b1"}', values: '2116x40'}
+      - {series: 'tidegate_local_ports{namespace="x",instance="a:9090"}', values: '28232x40'}
+      - {series: 'tidegate_local_ports_fast{namespace="x",instance="a:9090"}', values: '14116x40'}
+      - {series: 'tidegate_endpoint_source_ports_free{namespace="y",instance="a:9090",pool="emqx",endpoint="b1"}', values: '16232x40'}
+      - {series: 'tidegate_endpoint_source_ports_fast_free{namespace="y",instance="a:9090",pool="emqx",endpoint="b1"}', values: '16232x40'}
+      - {series: 'tidegate_local_ports{namespace="y",instance="a:9090"}', values: '28232x40'}
+      - {series: 'tidegate_local_ports_fast{namespace="y",instance="a:9090"}', values: '28232x40'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 2m
+        exp_samples:
+          - labels: 'ALERTS{alertname="TidegateSourcePorts",alertstate="firing",severity="warning",namespace="x",instance="a:9090",pool="emqx",endpoint="b1"}'
+            value: 1
+
   # Members: a gets nothing from one, two have one name, one has another pool, one is unreachable. Each is one alert, however many report it.
   - interval: 15s
     input_series:

@@ -341,14 +341,20 @@ groups:
 
       - alert: TidegateSourcePorts
         # Each local address can have as many connections to one broker as there are local ports, 28 thousand by default.
+        # Before Linux 6.8, only half of them are fast. The second part is for instances of 0.2.0 and earlier.
         expr: |
+          min by (namespace, instance, pool, endpoint) (tidegate_endpoint_source_ports_fast_free)
+            < on (namespace, instance) group_left () 0.2 * max by (namespace, instance) (tidegate_local_ports_fast)
+          or
           min by (namespace, instance, pool, endpoint) (tidegate_endpoint_source_ports_free)
             < on (namespace, instance) group_left () 0.2 * max by (namespace, instance) (tidegate_local_ports)
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} runs out of local ports for broker {{ $labels.endpoint }}"
-          description: "Widen net.ipv4.ip_local_port_range, or give the host more addresses and add them to source_addresses."
+          description: >-
+            Widen net.ipv4.ip_local_port_range, or give the host more addresses and add them to source_addresses.
+            Before Linux 6.8, only half of the ports count, because connects beyond that are slow.
           page: "http://{{ $labels.instance }}/#brokers"
           manual: docs/install.md#host-settings
 

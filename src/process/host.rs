@@ -7,15 +7,19 @@ use crate::running::limits::{
 };
 use rustix::process::{Resource, getrlimit};
 use std::fmt;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use tidegate_runtime::local_ports::LocalPorts;
 use tidegate_tier::closing::admission::shown_rate;
 use tidegate_tier::closing::stop::Stop;
+
+/// Assumes that clients are spread over at least this many brokers. Each broker has its own range of local ports.
+const BROKERS_MIN: u64 = 2;
 
 /// The host's limits. `None`: not readable, as in some containers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Host {
     descriptors: u64,
-    local_ports: u32,
+    local_ports: LocalPorts,
     somaxconn: Option<u64>,
     syn_backlog: Option<u64>,
     tracked_max: Option<u64>,
@@ -35,7 +39,7 @@ impl Host {
     pub fn read() -> Self {
         Self {
             descriptors: getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
-            local_ports: tidegate_runtime::local_addresses::ports(),
+            local_ports: LocalPorts::read(),
             somaxconn: setting("net/core/somaxconn"),
             syn_backlog: setting("net/ipv4/tcp_max_syn_backlog"),
             tracked_max: setting("net/netfilter/nf_conntrack_max"),
@@ -47,14 +51,12 @@ impl Host {
         /// Conntrack entries per client: one for its connection, one for the broker's, and as many again for connections that have just
         /// ended.
         const CONNTRACK_PER_CLIENT: u64 = 4;
-        /// Assumes that clients are spread over at least this many brokers. Each broker has its own range of local ports.
-        const BROKERS_MIN: u64 = 2;
         let connections = connections_with(self.descriptors, config);
         let wanted = u64::from(config.limits.max_connections);
         let reserved = reserved(config);
-        let addresses = config.pools.iter().map(|pool| pool.pool.source_addresses.len().max(1));
-        let addresses = addresses.min().unwrap_or(1) as u64;
-        let ports = u64::from(self.local_ports) * addresses;
+        let addresses = config.pools.iter().map(|pool| per_family(&pool.pool.source_addresses));
+        let addresses = addresses.min().unwrap_or(1);
+        let per_broker = connections / BROKERS_MIN;
         let backlog = config.listeners.iter().map(|listener| u64::from(listener.backlog));
         let backlog = backlog.max().unwrap_or(0);
         let mut findings = vec![
@@ -71,13 +73,7 @@ impl Host {
                     _ => None,
                 },
             },
-            HostFinding {
-                description: format!("{ports} local ports: as many connections to one broker"),
-                advice: (ports < connections / BROKERS_MIN).then(|| {
-                    "set net.ipv4.ip_local_port_range = 1024 65535, or more source_addresses"
-                        .to_owned()
-                }),
-            },
+            self.ports(addresses, per_broker),
         ];
         let tracked = (CONNTRACK_PER_CLIENT * connections).min(u64::from(u32::MAX));
         for (name, value, needed, description) in [
@@ -98,6 +94,32 @@ impl Host {
         findings.push(stop_in_order(config));
         findings
     }
+
+    fn ports(&self, addresses: u64, per_broker: u64) -> HostFinding {
+        /// A little less than the advised range, of which some ports may be reserved.
+        const WIDE_RANGE: u32 = 50_000;
+        let all = u64::from(self.local_ports.all) * addresses;
+        let fast = u64::from(self.local_ports.fast) * addresses;
+        let description = if fast == all {
+            format!("{all} local ports: as many connections to one broker")
+        } else {
+            format!(
+                "{all} local ports: {fast} connections to one broker; more are slow without IP_LOCAL_PORT_RANGE of Linux 6.8"
+            )
+        };
+        let advice = if self.local_ports.all < WIDE_RANGE {
+            "set net.ipv4.ip_local_port_range = 10240 65535, or more source_addresses"
+        } else {
+            "add source_addresses if a broker needs more connections"
+        };
+        HostFinding { description, advice: (fast < per_broker).then(|| advice.to_owned()) }
+    }
+}
+
+/// How many source addresses a broker can count on. It is only reached by those of its own family.
+fn per_family(addresses: &[IpAddr]) -> u64 {
+    let v4 = addresses.iter().filter(|address| address.is_ipv4()).count();
+    [v4, addresses.len() - v4].into_iter().filter(|count| *count > 0).min().unwrap_or(1) as u64
 }
 
 /// The addresses that an instance could not bind here. `check` alone accepts them, because the file may be for another host.
@@ -174,6 +196,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_older_kernel_has_half_of_the_ports_of_each_address() {
+        let host = |fast| Host { local_ports: LocalPorts { all: 55_296, fast }, ..Host::default() };
+        assert_eq!(host(55_296).ports(2, 100_000).advice, None);
+        let older = host(27_648).ports(2, 100_000);
+        assert!(older.description.starts_with("110592 local ports: 55296 connections"), "{older}");
+        assert!(older.advice.unwrap().starts_with("add source_addresses"));
+        let addresses = ["10.0.0.5", "10.0.0.6", "fd00::5"].map(|text| text.parse().unwrap());
+        assert_eq!([0, 2, 3].map(|count| per_family(&addresses[..count])), [1, 2, 1]);
+    }
+
+    #[test]
     fn only_limits_that_are_too_low_get_advice() {
         let path = std::env::temp_dir().join(format!("tidegate-host-{}.toml", std::process::id()));
         let text = "[[listeners]]\nbind = '127.0.0.1:0'\n[pools.p]\nendpoints = ['127.0.0.1:1']";
@@ -182,7 +215,7 @@ mod tests {
         std::fs::remove_file(path).unwrap();
         let good = Host {
             descriptors: 1 << 20,
-            local_ports: 1 << 20,
+            local_ports: LocalPorts { all: 1 << 20, fast: 1 << 20 },
             somaxconn: Some(4096),
             syn_backlog: Some(8192),
             tracked_max: Some(u64::from(u32::MAX)),
@@ -195,7 +228,7 @@ mod tests {
         let stop = good.evaluate(&config).pop().unwrap().description;
         assert!(stop.starts_with("a stop gives 11000 clients"), "{stop}");
         let poor = Host {
-            local_ports: 1,
+            local_ports: LocalPorts { all: 1, fast: 1 },
             somaxconn: Some(128),
             syn_backlog: None,
             tracked_max: Some(1),

@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 use tidegate_relay::listener::{ConnectionLimit, LimitSettings};
 use tidegate_relay::relay::BufferBudget;
+use tidegate_runtime::local_ports::LocalPorts;
 use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
 
 /// The limits and their current use. Clones share them.
@@ -41,6 +42,7 @@ impl ResourceLimits {
 impl Collector for ResourceLimits {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut families = Families::new(encoder);
+        let ports = LocalPorts::read();
         let rows = [
             (
                 "tidegate_connections_limit",
@@ -60,7 +62,12 @@ impl Collector for ResourceLimits {
             (
                 "tidegate_local_ports",
                 "Local ports, the maximum number of connections to one broker from one address",
-                tidegate_runtime::local_addresses::ports() as usize,
+                ports.all as usize,
+            ),
+            (
+                "tidegate_local_ports_fast",
+                "Local ports that can be in use before connects become slow: all, or half of them before Linux 6.8",
+                ports.fast as usize,
             ),
         ];
         for (name, help, value) in rows {

@@ -3,7 +3,7 @@
 //! - Time and threads: [`clock`], [`timers`], [`tasks`], [`priority`].
 //! - What operators see: [`log`], [`metrics`], and their words in [`close_reason`], [`client_class`] and [`units`].
 //! - What operators have ordered: [`orders`].
-//! - The host: [`local_addresses`], [`dual_stack`], [`files`] and their [`encoding`], [`secret`], and [`faults`] for tests.
+//! - The host: [`local_addresses`], [`local_ports`], [`dual_stack`], [`files`] and their [`encoding`], [`secret`], and [`faults`] for tests.
 
 // Exceptions use `expect`, which warns when they are no longer needed.
 #![warn(clippy::allow_attributes)]
@@ -17,6 +17,7 @@ pub mod error_chain;
 pub mod faults;
 pub mod files;
 pub mod local_addresses;
+pub mod local_ports;
 pub mod log;
 pub mod metrics;
 pub mod orders;

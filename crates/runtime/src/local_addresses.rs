@@ -1,4 +1,4 @@
-//! Local addresses for connections to brokers, and how many ports they have.
+//! Local addresses for connections to brokers. [`crate::local_ports`] has their ports.
 
 use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use std::io;
@@ -24,18 +24,6 @@ pub fn for_broker(addresses: &[IpAddr], broker: SocketAddr) -> impl Iterator<Ite
 /// Whether a connect failed because its address has no free port or does not belong to this host.
 pub fn is_used_up(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrNotAvailable
-}
-
-/// Number of ports for outgoing connections, `net.ipv4.ip_local_port_range`.
-pub fn ports() -> u32 {
-    const DEFAULT: u32 = 28_232;
-    let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range");
-    let ports = range.ok().and_then(|range| {
-        let mut ends = range.split_whitespace().map(str::parse::<u32>);
-        let (low, high) = (ends.next()?.ok()?, ends.next()?.ok()?);
-        high.checked_sub(low)?.checked_add(1)
-    });
-    ports.unwrap_or(DEFAULT)
 }
 
 /// A hint to append to "cannot bind ADDRESS" when this process may not use the port. Empty for other errors.
@@ -80,7 +68,6 @@ mod tests {
             |broker: &str| for_broker(&all, broker.parse().unwrap()).collect::<Vec<_>>();
         assert_eq!(for_broker("10.0.0.11:1883"), [all[0], all[2]]);
         assert_eq!(for_broker("[fd00::11]:1883"), [all[1]]);
-        assert!(ports() > 0);
     }
 
     #[test]

@@ -1,12 +1,16 @@
-"""More connections to one broker than one source address has ports. The clients and the broker are examples/loadgen."""
+"""Local ports that become scarce. Each test narrows the range of its own network namespace."""
 
+import asyncio
+import itertools
 import resource
 from pathlib import Path
 
 import pytest
 
+from .. import mqtt
 from ..loadgen import Clients, Loadgen
-from .bed import A, endpoint, established, until_up
+from ..process import run
+from .bed import LB, A, Bed, endpoint, established, eventually, until_up
 
 SOURCES = ("127.0.0.41", "127.0.0.42")
 CONFIG = """
@@ -19,6 +23,67 @@ source_addresses = ["127.0.0.41", "127.0.0.42"]
 join_rate = 1000000
 health = { interval = "10s" }
 """
+PORTS = range(20001, 20101)
+
+_client_ports = itertools.count(3000)
+
+
+@pytest.fixture
+def few_ports(has_namespace: bool) -> None:
+    if not has_namespace:
+        pytest.skip("no right to a network namespace, and the machine's range of ports must stay")
+    Path("/proc/sys/net/ipv4/ip_local_port_range").write_text(f"{PORTS[0]} {PORTS[-1]}")
+    # Without TIME_WAIT, the number of free ports does not depend on the time.
+    Path("/proc/sys/net/ipv4/tcp_max_tw_buckets").write_text("0")
+
+
+def config(*brokers: str, sources: tuple[str, ...] = ()) -> str:
+    return f"""
+instance.handover = "$name.sock"
+[[listeners]]
+bind = "$host:1884"
+[pools.brokers]
+endpoints = {[f"{broker}:1883" for broker in brokers]}
+source_addresses = {list(sources)}
+"""
+
+
+async def join(bed: Bed, count: int, host: str = LB) -> list[asyncio.StreamWriter]:
+    """Connects clients in turn, from ports outside of the range. Returns those that got in."""
+    accepted = []
+    for port in itertools.islice(_client_ports, count):
+        reader, writer = await asyncio.open_connection(host, 1884, local_addr=("127.0.0.99", port))
+        bed.cleanup.callback(writer.close)
+        writer.write(mqtt.connect(mqtt.Connect(f"c{port}", mqtt.Version.V3_1_1, 600)))
+        if await reader.read(4) == mqtt.connack(mqtt.Version.V3_1_1):
+            accepted.append(writer)
+    return accepted
+
+
+async def ports_to(broker: str) -> list[int]:
+    lines = await run("ss", "-Htn", "state", "established", f"dst {broker}:1883")
+    return [int(line.split()[2].rpartition(":")[2]) for line in lines.splitlines()]
+
+
+@pytest.mark.parametrize(("broker", "sources"), [(A, ()), (A, SOURCES[:1]), ("[::1]", ())])
+async def test_both_halves_of_the_range_are_searched_once_the_first_was_full(bed, few_ports, broker, sources):
+    await bed.mosquitto(broker.strip("[]"))
+    lb = await bed.tidegate(config(broker, sources=sources))
+    await until_up(lb, 1)
+    clients = await join(bed, 40)
+    assert set(await ports_to(broker)) <= set(PORTS[::2]), "the second half is left to other programs"
+    for client in clients + await join(bed, 20):
+        client.close()
+    await eventually(lambda: ports_to(broker), lambda ports: not ports)
+
+    await join(bed, 40)
+    ports = set(await ports_to(broker))
+    assert ports <= set(PORTS)
+    if await lb.metric("local_ports_fast") == len(PORTS):
+        assert ports & set(PORTS[1::2])
+        assert "half of the local ports" not in lb.process.output()
+    else:
+        await eventually(lambda: lb.process.output().count("half of the local ports") == 1)
 
 
 async def test_two_source_addresses_are_used_until_both_have_no_port(bed, has_namespace, quick):

@@ -5,7 +5,7 @@ use super::{ProbeTls, ProxyHeader, Settings};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tidegate_runtime::local_addresses;
+use tidegate_runtime::{local_addresses, local_ports};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::proxy_protocol::{Header, Tlvs, encode_v1, encode_v2, v2_local};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -87,23 +87,29 @@ impl From<ProxyHeader> for ConnectOptions<'_> {
 async fn connect(addr: SocketAddr, sources: &[IpAddr]) -> io::Result<TcpStream> {
     let mut last = None;
     for source in local_addresses::for_broker(sources, addr) {
-        let socket = match addr {
-            SocketAddr::V4(_) => TcpSocket::new_v4(),
-            SocketAddr::V6(_) => TcpSocket::new_v6(),
-        }?;
-        let connected = match local_addresses::connect_from(&socket, source) {
-            Ok(()) => socket.connect(addr).await,
-            Err(error) => Err(error),
-        };
-        match connected {
+        match connect_from(Some(source), addr).await {
             Err(error) if local_addresses::is_used_up(&error) => last = Some(error),
             connected => return connected,
         }
     }
     match last {
         Some(error) => Err(error),
-        None => TcpStream::connect(addr).await,
+        None => connect_from(None, addr).await,
     }
+}
+
+async fn connect_from(source: Option<IpAddr>, addr: SocketAddr) -> io::Result<TcpStream> {
+    let socket = match addr {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    }?;
+    if let Some(source) = source {
+        local_addresses::connect_from(&socket, source)?;
+    }
+    local_ports::before_connect(&socket);
+    let stream = socket.connect(addr).await?;
+    local_ports::after_connect(&stream);
+    Ok(stream)
 }
 
 /// TLS, or the simulation's stand-in for a socket.

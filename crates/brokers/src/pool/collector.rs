@@ -4,7 +4,7 @@ use super::{EndpointReport, Pool, comparable};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use tidegate_runtime::local_addresses;
+use tidegate_runtime::local_ports::LocalPorts;
 use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
 use tidegate_tier::balance::ClaimedClients;
 use tidegate_tier::event::ConnectFailure;
@@ -49,10 +49,7 @@ impl<'a> Scrape<'a> {
     fn free_ports(&self, ports: u32) -> impl Iterator<Item = (Labels<'_, 2>, u32)> {
         let settings = self.pool.settings();
         self.endpoints().map(move |(labels, report)| {
-            let towards =
-                local_addresses::for_broker(&settings.source_addresses, report.view.id().addr());
-            let addresses = u32::try_from(towards.count().max(1)).unwrap_or(u32::MAX);
-            let all = ports.saturating_mul(addresses);
+            let all = settings.ports_towards(self.pool.dual_stack.current(report.view.id()), ports);
             (labels, all.saturating_sub(report.traffic.own))
         })
     }
@@ -118,11 +115,16 @@ fn connections(scrapes: &[Scrape<'_>], families: &mut Families<'_>) -> fmt::Resu
             [(labels("answered"), answered), (labels("late"), late)]
         }),
     )?;
-    let ports = local_addresses::ports();
+    let ports = LocalPorts::read();
     families.gauge(
         "tidegate_endpoint_source_ports_free",
         "Connections that this instance can still open to an endpoint before it runs out of local ports",
-        scrapes.iter().flat_map(|scrape| scrape.free_ports(ports)),
+        scrapes.iter().flat_map(|scrape| scrape.free_ports(ports.all)),
+    )?;
+    families.gauge(
+        "tidegate_endpoint_source_ports_fast_free",
+        "Connections that this instance can still open to an endpoint before the search for a local port becomes slow",
+        scrapes.iter().flat_map(|scrape| scrape.free_ports(ports.fast)),
     )
 }
 

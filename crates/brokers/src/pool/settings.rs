@@ -1,8 +1,9 @@
 //! Settings of a pool, without those of discovery and health.
 
 use super::{FallbackSettings, Zones};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
+use tidegate_runtime::local_addresses;
 use tidegate_tier::admission::Budget;
 use tidegate_tier::closing::admission::{CloseRates, close_rate_max};
 
@@ -70,6 +71,12 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The local ports of all source addresses towards a broker, if each address has `ports`.
+    pub fn ports_towards(&self, broker: SocketAddr, ports: u32) -> u32 {
+        let addresses = local_addresses::for_broker(&self.source_addresses, broker).count();
+        ports.saturating_mul(u32::try_from(addresses.max(1)).unwrap_or(u32::MAX))
+    }
+
     /// The time in which a working broker is expected to answer, such as one step of its TLS handshake.
     pub fn answer_time(&self) -> Duration {
         self.connack_timeout.unwrap_or(Duration::from_secs(5))

@@ -15,7 +15,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use tidegate_runtime::faults::{self, SystemCall};
-use tidegate_runtime::local_addresses;
+use tidegate_runtime::{local_addresses, local_ports};
 
 #[derive(Debug)]
 pub(crate) struct Socket {
@@ -49,10 +49,12 @@ impl Socket {
         if let Some(errno) = faults::error(SystemCall::Connect) {
             return Err(errno.into());
         }
+        local_ports::before_connect(&fd);
         match rustix::net::connect(&fd, &addr) {
             Ok(()) | Err(Errno::INPROGRESS | Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
+        local_ports::after_connect(&fd);
         connection.host.reset();
         let connection = Arc::clone(connection);
         let socket = Self::watched(TcpStream::from(fd), connection, Side::Broker, false)?;
