@@ -2,7 +2,7 @@
 
 use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 
 /// Binds a socket to a local address before it connects.
@@ -19,6 +19,15 @@ pub fn for_broker(addresses: &[IpAddr], broker: SocketAddr) -> impl Iterator<Ite
     let is_v4 = broker.ip().to_canonical().is_ipv4();
     let addresses = addresses.iter().copied();
     addresses.filter(move |address| address.is_ipv4() == is_v4)
+}
+
+/// The address from which a socket that is not bound reaches a broker. Connecting a UDP socket looks up the route, and sends nothing.
+pub fn kernels_choice(broker: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if broker.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(broker).ok()?;
+    Some(socket.local_addr().ok()?.ip().to_canonical())
 }
 
 /// Whether a connect failed because its address has no free port or does not belong to this host.

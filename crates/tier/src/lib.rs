@@ -21,6 +21,7 @@ pub mod joining;
 pub mod members;
 pub mod name;
 pub mod orders;
+pub mod ports;
 pub mod problems;
 pub mod rules;
 pub mod sockets;

@@ -10,7 +10,7 @@ import pytest
 from .. import mqtt
 from ..loadgen import Clients, Loadgen
 from ..process import run
-from .bed import LB, A, Bed, endpoint, established, eventually, until_up
+from .bed import LB, A, Bed, configure, endpoint, established, eventually, start, until_up
 
 SOURCES = ("127.0.0.41", "127.0.0.42")
 CONFIG = """
@@ -84,6 +84,35 @@ async def test_both_halves_of_the_range_are_searched_once_the_first_was_full(bed
         assert "half of the local ports" not in lb.process.output()
     else:
         await eventually(lambda: lb.process.output().count("half of the local ports") == 1)
+
+
+async def test_clients_get_in_again_when_ports_are_free(bed, few_ports):
+    await bed.mosquitto(A)
+    lb = await bed.tidegate(config(A))
+    await until_up(lb, 1)
+    clients = await join(bed, len(PORTS) + 1)
+    assert len(clients) <= len(PORTS)
+    for client in clients[:20]:
+        client.close()
+    await eventually(lambda: ports_to(A), lambda ports: len(ports) <= len(PORTS) - 20)
+    assert len(await join(bed, 15)) == 15
+
+
+@pytest.mark.parametrize(("before", "upgrades"), [((), False), ((), True), (SOURCES[:1], True)])
+async def test_an_added_source_address_is_used_first(bed, few_ports, before, upgrades):
+    await bed.mosquitto(A)
+    lb = await bed.tidegate(config(A, sources=before))
+    await until_up(lb, 1)
+    await join(bed, 40)
+    configure(lb, config(A, sources=(*(before or ["127.0.0.1"]), SOURCES[1])))
+    if upgrades:
+        old = lb.process
+        await start(lb)
+        await old.ended()
+    else:
+        await lb.command("reload")
+    await join(bed, 30)
+    assert await established(f"src {SOURCES[1]} and dport = :1883") == 30
 
 
 async def test_two_source_addresses_are_used_until_both_have_no_port(bed, has_namespace, quick):

@@ -252,6 +252,6 @@ fn restore(
     let pool = &pools.get(&state.pool)?.pool;
     state.resolve_alias(&pool.dual_stack.aliases());
     let (endpoint, why, context) = state.choice()?;
-    let slot = pool.adopt(endpoint, why, context)?;
+    let slot = pool.adopt(endpoint, why, context)?.with_port_of(&sockets.broker);
     Some(MigratedConnection::arrived(state, sockets, slot))
 }

@@ -7,14 +7,14 @@ use super::intake::{Intake, Overloaded};
 use super::late_answers::LateAnswers;
 use super::report::{self, EndpointReport};
 use super::source_limiter::SourceLimiter;
-use super::sources::{Lease, SourceAddresses};
+use super::sources::{Lease, PortsUsedUp, SourceAddresses};
 use super::turns::Turns;
 use super::{ClientIdConflicts, Fallback, PickContext, PickReason, Settings, Slot, Zones};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -33,6 +33,7 @@ use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnaps
 use tidegate_tier::joining::logins::{FailingLogins, LoginWatch};
 use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
 use tidegate_tier::members::view::ClusterView;
+use tidegate_tier::ports::used_up::AddressPair;
 use tokio::sync::{Notify, mpsc, watch};
 
 /// Events in the actor's queue. Probes and look-ups wait for capacity; relays drop events and count them.
@@ -214,13 +215,20 @@ impl Pool {
         pool
     }
 
-    /// Leases a port for a connection to an endpoint, on the least used of these addresses.
+    /// Leases a port for a connection to an endpoint at the address `to`, on the least used of the `sources` that have one. `None`: the
+    /// kernel chooses the source.
     pub fn lease(
         &self,
         endpoint: EndpointId,
-        addresses: impl Iterator<Item = IpAddr>,
-    ) -> Option<Lease> {
-        self.sources.take(endpoint, addresses)
+        to: SocketAddr,
+        sources: &[IpAddr],
+    ) -> Result<Option<Lease>, PortsUsedUp> {
+        self.sources.take(endpoint, to, sources, || self.picker.lock().established_at(endpoint))
+    }
+
+    /// A connect has found no local port, so [`Pool::lease`] avoids that pair for a moment.
+    pub fn record_used_up(&self, pair: AddressPair) {
+        self.sources.record_used_up(pair);
     }
 
     /// The name in the configuration.

@@ -42,6 +42,6 @@ pub use settings::{
 };
 pub use slot::{Slot, Suspicion};
 pub use source_limiter::SourceLimiter;
-pub use sources::Lease;
+pub use sources::{Lease, PortsUsedUp};
 pub use tidegate_tier::balance::{PickContext, PickReason, PickRequest};
 pub use zones::Zones;

@@ -4,9 +4,11 @@ use super::late_answers::LateAnswer;
 use super::sources::{self, Lease};
 use super::{PickReason, Pool};
 use parking_lot::MutexGuard;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_runtime::clock::now;
+use tidegate_runtime::local_ports;
 use tidegate_tier::balance::{Pick, PickContext, Picker, SlotKey};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure, PoolEvent, is_evacuation};
@@ -153,6 +155,15 @@ impl Slot {
         self.source = lease.keep();
     }
 
+    /// Counts the port of an adopted connection for its source address. `socket` is the one to the broker.
+    #[must_use]
+    pub fn with_port_of(mut self, socket: &impl AsFd) -> Self {
+        if let Some(local) = local_ports::local_end(socket) {
+            self.source = self.pool.sources.adopt(self.endpoint(), local.ip().to_canonical());
+        }
+        self
+    }
+
     /// The attempt failed. After [`Slot::established`] this is not a failure, but the end of the connection.
     pub fn failed(self, failure: ConnectFailure) {
         if let Some(suspicion) = self.suspected(failure) {
@@ -261,6 +272,9 @@ impl Drop for Slot {
     fn drop(&mut self) {
         if let Some(source) = self.source {
             self.pool.sources.release(self.endpoint(), source);
+        }
+        if self.stage == Stage::Established && self.pool.sources.is_any_used_up() {
+            self.pool.sources.record_close(self.endpoint(), self.source);
         }
         if self.stage != Stage::Over {
             let emptied = self.pool.picker.lock().release(self.key, self.stage == Stage::Pending);

@@ -115,7 +115,8 @@ impl Wills {
         };
         let slot = pool
             .zip(will.choice)
-            .and_then(|(pool, (endpoint, why, context))| pool.adopt(endpoint, why, context));
+            .and_then(|(pool, (endpoint, why, context))| pool.adopt(endpoint, why, context))
+            .map(|slot| slot.with_port_of(&socket));
         let (keep_alive, rest, position) = (will.keep_alive, will.rest, Framer::untracked());
         let transport = Box::new(will);
         ticket.hold(

@@ -14,13 +14,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_brokers::pool::{
-    LateAnswer, Lease, ProxyProtocol, Settings as PoolSettings, Transport, WsUpstream,
+    LateAnswer, Lease, PortsUsedUp, ProxyProtocol, Settings as PoolSettings, Transport, WsUpstream,
 };
 use tidegate_runtime::dual_stack::ATTEMPT_DELAY;
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::local_addresses;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
+use tidegate_tier::ports::used_up::AddressPair;
 use tidegate_tls::{OutboundTls, TlsFacts};
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{DISCONNECT, Decoded, FirstReply, decode_first_reply};
@@ -187,20 +188,21 @@ impl SocketDialer<'_> {
         to: SocketAddr,
         lease: &mut Option<Lease>,
     ) -> io::Result<Socket> {
-        let mut from: Vec<_> =
-            local_addresses::for_broker(&self.pool.source_addresses, to).collect();
-        loop {
-            if !from.is_empty() {
-                *lease = self.context.pool.lease(endpoint, from.iter().copied());
+        let sources = &self.pool.source_addresses;
+        for _ in 0..sources.len().max(1) {
+            match self.context.pool.lease(endpoint, to, sources) {
+                Ok(leased) => *lease = leased,
+                Err(PortsUsedUp) => break,
             }
-            let address = lease.as_ref().map(Lease::address);
-            match Socket::dial(to, address, self.connection).await {
-                Err(error) if local_addresses::is_used_up(&error) && from.len() > 1 => {
-                    from.retain(|other| Some(*other) != address);
+            let from = lease.as_ref().map(Lease::address);
+            match Socket::dial(to, from, self.connection).await {
+                Err(error) if local_addresses::is_used_up(&error) => {
+                    self.context.pool.record_used_up(AddressPair { endpoint, to, from });
                 }
                 dialled => return dialled,
             }
         }
+        Err(rustix::io::Errno::ADDRNOTAVAIL.into())
     }
 
     /// Connects to the address at which the broker was reached last. Its others get little time, because the broker is more likely dead.

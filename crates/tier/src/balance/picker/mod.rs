@@ -479,6 +479,12 @@ impl Picker {
         self.table.traffic(into);
     }
 
+    /// Own connections that an endpoint has accepted.
+    pub fn established_at(&self, id: EndpointId) -> u32 {
+        let row = self.table.key_of(id).map(|key| self.table.row(key));
+        row.map_or(0, |row| row.own.saturating_sub(row.backlog.clients()))
+    }
+
     /// Own connections per endpoint, for the record sent to peers.
     pub fn counts(&self) -> ConnectionCounts {
         self.table.counts()
