@@ -115,6 +115,28 @@ async def test_an_added_source_address_is_used_first(bed, few_ports, before, upg
     assert await established(f"src {SOURCES[1]} and dport = :1883") == 30
 
 
+async def test_an_upgrade_without_a_port_names_the_cause_and_its_advice_works(bed, few_ports):
+    await bed.mosquitto(A)
+    lb = await bed.tidegate(config(A))
+    await until_up(lb, 1)
+    await join(bed, len(PORTS))
+
+    async def is_used_up():
+        # A probe may have held the last port.
+        await join(bed, 1)
+        return await lb.metric("probes_total", result="local")
+
+    await eventually(is_used_up)
+    old, refused = lb.process, lb.spawn()
+    await refused.ended()
+    assert "the local ports are used up" in refused.output()
+
+    configure(lb, config(A, sources=("127.0.0.1", SOURCES[1])))
+    await start(lb)
+    await old.ended()
+    assert len(await join(bed, 10)) == 10
+
+
 async def test_two_source_addresses_are_used_until_both_have_no_port(bed, has_namespace, quick):
     if not has_namespace:
         pytest.skip("no right to a network namespace, and the machine's range of ports must stay")

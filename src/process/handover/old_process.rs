@@ -120,24 +120,20 @@ impl NewProcess {
         }
     }
 
-    /// Passes on the sockets, and returns when the new process is ready. It needs a broker for each pool that this process `serves`.
-    /// Blocks.
+    /// Passes on the sockets, and returns when the new process is ready. For a pool in which it has no broker, `objection` returns why
+    /// it may not take over. Blocks.
     pub(crate) fn handshake(
         stream: UnixStream,
         own_name: &str,
         outgoing: OutgoingSockets,
         wills: &Arc<Wills>,
-        serves: impl Fn(&str) -> bool,
+        objection: impl Fn(&str) -> Option<String>,
     ) -> io::Result<Self> {
         let mut new_process = Self::new(HandoverChannel::new(stream)?);
         let prepared = new_process.prepare(own_name, outgoing, wills);
-        let lost = prepared.map(|without| without.into_iter().find(|pool| serves(pool)));
-        match lost {
+        match prepared.map(|without| without.iter().find_map(|pool| objection(pool))) {
             Ok(None) => Ok(new_process),
-            Ok(Some(pool)) => Err(new_process.abort(io::Error::other(format!(
-                "no broker of pool \"{pool}\" answers the new process, but some answer this one; \
-                 check their addresses in the current configuration file"
-            )))),
+            Ok(Some(why)) => Err(new_process.abort(io::Error::other(why))),
             Err(error) => Err(new_process.abort(error)),
         }
     }

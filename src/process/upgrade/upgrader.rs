@@ -16,6 +16,7 @@ use crate::running::active_config::{ConfigReceiver, ReloadRequest, refused};
 use crate::running::bans::Bans;
 use crate::running::cluster_link::{self, ClusterLink};
 use crate::running::phase::PhaseReceiver;
+use crate::running::pools::RunningPool;
 use crate::running::tier::Tier;
 use std::io;
 use std::net::SocketAddr;
@@ -37,6 +38,25 @@ use tokio::time::{Instant, sleep};
 const EVENTS_MAX: usize = 500;
 
 const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Why a new process that has no broker in this pool may not take over. `None`: this process has none either.
+fn why_brokers_are_missed(running: &RunningPool) -> Option<String> {
+    if running.outage.borrow().is_some() {
+        return None;
+    }
+    let pool = running.pool.name();
+    Some(if running.probes.fails_locally() {
+        format!(
+            "neither process can probe the brokers of pool \"{pool}\", probably because the local ports are used up; \
+             widen net.ipv4.ip_local_port_range, or add source_addresses"
+        )
+    } else {
+        format!(
+            "no broker of pool \"{pool}\" answers the new process, but some answer this one; \
+             check their addresses in the current configuration file"
+        )
+    })
+}
 
 /// Hands this instance over to a new process, and serves the connections that stay.
 pub(crate) struct Upgrader {
@@ -106,13 +126,9 @@ impl Upgrader {
             }
         };
         let pools = self.link.pools.clone();
-        let has_brokers = move |name: &str| {
-            let pools = pools.load();
-            let running = pools.get(name);
-            running.is_some_and(|running| running.outage.borrow().is_none())
-        };
+        let objection = move |name: &str| why_brokers_are_missed(pools.load().get(name)?);
         let wills = Arc::clone(&self.link.wills);
-        let handshake = move || NewProcess::handshake(stream, &name, outgoing, &wills, has_brokers);
+        let handshake = move || NewProcess::handshake(stream, &name, outgoing, &wills, objection);
         let new_process = tokio::select! {
             result = tokio::task::spawn_blocking(handshake) => result.map_err(io::Error::other)??,
             () = refuse_reloads(reloads) => return Err(io::ErrorKind::BrokenPipe.into()),

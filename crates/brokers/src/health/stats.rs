@@ -12,7 +12,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Unit;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tidegate_tier::endpoint::EndpointId;
 
@@ -29,6 +29,7 @@ pub struct ProbeStats {
     endpoints: Mutex<BTreeMap<EndpointId, Arc<Counts>>>,
     duration: Histogram,
     answered_at: Mutex<Option<Instant>>,
+    fails_locally: AtomicBool,
 }
 
 impl ProbeStats {
@@ -38,12 +39,18 @@ impl ProbeStats {
             endpoints: Mutex::default(),
             duration: Histogram::new(BUCKETS_S),
             answered_at: Mutex::default(),
+            fails_locally: AtomicBool::new(false),
         }
     }
 
     /// When the latest probe began that an endpoint has answered. The network of this instance has worked after that time.
     pub fn answered_at(&self) -> Option<Instant> {
         *self.answered_at.lock()
+    }
+
+    /// Whether the latest probe could not be made, for lack of a local port or another resource of this host.
+    pub fn fails_locally(&self) -> bool {
+        self.fails_locally.load(Relaxed)
     }
 
     pub(super) fn record_answer(&self, began: Instant) {
@@ -54,6 +61,7 @@ impl ProbeStats {
     pub(super) fn record(&self, endpoint: EndpointId, kind: OutcomeKind, took: Duration) {
         let counts = Arc::clone(self.endpoints.lock().entry(endpoint).or_default());
         counts[kind as usize].fetch_add(1, Relaxed);
+        self.fails_locally.store(kind == OutcomeKind::Local, Relaxed);
         self.duration.observe(took.as_secs_f64());
     }
 

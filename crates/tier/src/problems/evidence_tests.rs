@@ -173,6 +173,24 @@ pub(super) const EVIDENCE: &[Incident] = &[
         &[(C::LocalFailure, Error, "instance lb-1 cannot open connections")],
     ),
     incident(
+        "only instances without local ports find the brokers slow",
+        |tier| {
+            brokers(tier, &[0, 1, 2], |broker| (broker.answers, broker.connack_ms) = (1, 3000));
+            for member in tier {
+                member.instance.local_failures = 40;
+            }
+        },
+        &[(C::LocalFailure, Error, "3 instances cannot open connections")],
+    ),
+    incident(
+        "instances with local ports find the brokers slow, too",
+        |tier| {
+            brokers(tier, &[0, 1, 2], |broker| (broker.answers, broker.connack_ms) = (1, 3000));
+            tier[0].instance.local_failures = 40;
+        },
+        &[(C::LocalFailure, Error, "instance lb-1"), (C::BrokerSlow, Warn, "3 brokers are slow")],
+    ),
+    incident(
         "a pool that no client needs has no broker",
         |tier| add_dead_spare(tier, 0),
         &[(C::NoBroker, Warn, "pool spare")],

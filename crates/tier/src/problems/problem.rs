@@ -298,6 +298,10 @@ impl Problem {
                         | C::NameTaken
                 )
             }
+            // An instance that searches for local ports is slow itself, and measures that as the time of its brokers.
+            C::BrokerSlow if self.cause == C::LocalFailure => {
+                other.seen_by.iter().all(|member| self.seen_by.contains(member))
+            }
             // A broker that is cut off is degraded, and its cluster waits for it.
             C::BrokerSlow => self.cause == C::BrokersSplit && self.pool == other.pool,
             C::PoolsDiffer => self.cause == C::FileNotInForce,
