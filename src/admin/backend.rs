@@ -65,6 +65,9 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// Reports whether an order was saved. Call it before the order is applied, and await the result afterwards.
     fn save_result(&self) -> PendingSave;
 
+    /// What [`AdminBackend::order`] would do.
+    fn resolve(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError>;
+
     /// Applies an operator's override to an endpoint.
     fn order(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError>;
 

@@ -3,6 +3,7 @@
 use super::authorization::{self, ForeignHeader};
 use super::backend::{AdminBackend, WalkingBackend};
 use super::body::{EventStream, ReplyBody};
+use super::closing::closing_of_tier;
 use super::orders::{ban, order};
 use super::page::{PAGE, POLICY};
 use super::reconnects;
@@ -17,11 +18,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tidegate_api::bans::{self, BanOrder, BansView};
 use tidegate_api::client_query::ClientQuery;
-use tidegate_api::closing::{ClosingView, JobView, SessionsView};
 use tidegate_api::events::{self, EventQuery};
 use tidegate_api::listeners::ListenersView;
 use tidegate_api::member_request::MemberRequest;
-use tidegate_api::members::MemberResponse;
 use tidegate_api::orders::LogView;
 use tidegate_api::route::{self, NO_SUCH_PATH, Route, RouteAccess};
 use tidegate_api::url::decoded;
@@ -340,23 +339,4 @@ async fn closing(backend: &dyn AdminBackend, query: &str) -> ApiReply {
         "tier" => json(StatusCode::OK, &closing_of_tier(backend).await),
         _ => failure(StatusCode::BAD_REQUEST, "the query is not tier", &["?tier"]),
     }
-}
-
-async fn closing_of_tier(backend: &dyn AdminBackend) -> ClosingView {
-    let responses = backend.query_members(&MemberRequest::Closing).await;
-    let mut all = ClosingView { members: backend.closing_members(), ..backend.closing() };
-    for member in &mut all.members {
-        let response = responses.iter().find(|response| response.member == member.member);
-        if let Some(view) = response.and_then(MemberResponse::read::<ClosingView>) {
-            (member.answered, member.is_cut) = (true, view.is_cut);
-            // An old process has the name of its instance, and another one as a member.
-            let instance = || member.member.clone();
-            all.jobs
-                .extend(view.jobs.into_iter().map(|job| JobView { instance: instance(), ..job }));
-            let sessions = view.sessions.into_iter();
-            all.sessions
-                .extend(sessions.map(|sessions| SessionsView { instance: instance(), ..sessions }));
-        }
-    }
-    all
 }

@@ -13,6 +13,7 @@
 mod authorization;
 mod backend;
 mod body;
+mod closing;
 mod connection;
 mod connection_table;
 mod deadline;

@@ -1,6 +1,7 @@
 //! Routes that make clients reconnect, on all members: `kick`, `empty` and `level`.
 
 use super::backend::{AdminBackend, WalkingBackend};
+use super::closing::refusal_for_ports;
 use super::orders::{log_and_describe, refusal_reply};
 use super::reply::{ApiReply, failure, json};
 use super::walker::AdminApi;
@@ -52,6 +53,9 @@ pub(super) async fn empty(
         return failure(StatusCode::BAD_REQUEST, &error, &["?rate=100", "?for=2h30m"]);
     };
     let order = query.order(address, EndpointOverride::Drain, true);
+    if let Some(refusal) = refusal_for_ports(&*api.backend, &order).await {
+        return refusal;
+    }
     let stored = api.backend.save_result();
     let decision = match api.backend.order(&order) {
         Ok(decision) => decision,

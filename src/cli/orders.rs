@@ -40,7 +40,7 @@ pub(super) struct EmptyArgs {
     /// Fail if connections are left after this time; the command can be repeated, from any instance
     #[arg(long, value_name = "DURATION", value_parser = span_of)]
     timeout: Option<Duration>,
-    /// Empty it even if no other broker of a pool accepts clients
+    /// Empty it even if no other broker of a pool accepts clients, or local ports are short
     #[arg(long)]
     force: bool,
     #[command(flatten)]

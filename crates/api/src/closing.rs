@@ -2,6 +2,7 @@
 
 use super::lenient::Lenient;
 use serde::{Deserialize, Serialize};
+use tidegate_tier::closing::job::JobCause;
 use tidegate_tier::endpoint::EndpointId;
 
 /// A job on one instance.
@@ -32,6 +33,15 @@ pub struct JobView {
     pub closed: usize,
     /// Seconds since it was requested.
     pub age_s: u64,
+}
+
+impl JobView {
+    /// Whether it is an operator's `empty` of this broker.
+    pub fn empties(&self, pool: &str, endpoint: EndpointId) -> bool {
+        self.cause == JobCause::Empty.label()
+            && self.pool.as_deref() == Some(pool)
+            && self.target == Some(endpoint.to_string())
+    }
 }
 
 /// The clients with kept sessions that one instance has closed to empty a broker, and that are not back.
@@ -69,6 +79,23 @@ pub struct ClosingMemberView {
     pub uses: Vec<EndpointId>,
 }
 
+/// A broker whose clients one instance cannot move, because it has too few local ports to the other brokers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct PortShortageView {
+    /// The instance.
+    pub instance: String,
+    /// The pool.
+    pub pool: String,
+    /// The broker.
+    pub endpoint: Lenient<EndpointId>,
+    /// The instance's connections to this broker, and to those that are being emptied.
+    pub needed: u64,
+    /// Its free ports to the other brokers that take clients.
+    pub free: u64,
+}
+
 /// What is under way.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -78,6 +105,9 @@ pub struct ClosingView {
     pub jobs: Vec<JobView>,
     /// For drained brokers: clients with kept sessions that `empty` has closed, and that are not back.
     pub sessions: Vec<SessionsView>,
+    /// The brokers that are only emptied with `force`, for lack of local ports.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub port_shortages: Vec<PortShortageView>,
     /// Jobs were left out, because the response to another member is limited.
     pub is_cut: bool,
     /// With `?tier`: all members, this one first.

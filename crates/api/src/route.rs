@@ -221,7 +221,7 @@ pub struct OverrideQuery<'q> {
     pub value: Option<Cow<'q, str>>,
     /// `rate=N`, for empty
     pub rate: Option<u32>,
-    /// `force`: even if no other endpoint accepts clients
+    /// `force`: even if no other endpoint accepts clients, or `empty` lacks local ports
     pub force: bool,
 }
 

@@ -9,8 +9,8 @@ import pytest
 
 from .. import mqtt
 from ..loadgen import Clients, Loadgen
-from ..process import run
-from .bed import LB, A, Bed, configure, endpoint, established, eventually, start, until_up
+from ..process import SetupError, run
+from .bed import CLUSTER, LB, TIER, A, B, Bed, configure, endpoint, established, eventually, start, until_up
 
 SOURCES = ("127.0.0.41", "127.0.0.42")
 CONFIG = """
@@ -135,6 +135,27 @@ async def test_an_upgrade_without_a_port_names_the_cause_and_its_advice_works(be
     await start(lb)
     await old.ended()
     assert len(await join(bed, 10)) == 10
+
+
+@pytest.mark.parametrize("way_out", ["force", "addresses"])
+async def test_empty_is_refused_if_any_instance_lacks_the_ports(bed, few_ports, way_out):
+    await bed.mosquitto(A, B)
+    idle, full = await bed.tier(config(A, B), TIER[:2])
+    for member in (idle, full):
+        await until_up(member, 2)
+    assert len(await join(bed, 120, full.host)) == 120
+    for member in (idle, full):
+        with pytest.raises(SetupError, match=rf"instance {full.name} needs \d+ local ports.*--force"):
+            await member.command("empty", A)
+    assert (await endpoint(full, A))["state"] == "up"
+
+    if way_out == "force":
+        await idle.command("empty", A, "--force")
+    else:
+        configure(full, CLUSTER + config(A, B, sources=SOURCES))
+        await full.command("reload")
+        await idle.command("empty", A)
+    assert (await endpoint(full, A))["own_connections"] == 0
 
 
 async def test_two_source_addresses_are_used_until_both_have_no_port(bed, has_namespace, quick):

@@ -4,6 +4,7 @@ pub(crate) mod clients;
 mod ended;
 mod facts;
 mod name;
+mod ports;
 pub(crate) mod views;
 
 use super::history::MetricHistory;
@@ -310,6 +311,10 @@ impl AdminBackend for InstanceBackend {
         })
     }
 
+    fn resolve(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError> {
+        orders::resolve(&self.tier.orders, &self.pools, order)
+    }
+
     fn order(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError> {
         orders::write(&self.tier.orders, &self.pools, order)
     }
@@ -323,7 +328,9 @@ impl AdminBackend for InstanceBackend {
 
     fn closing(&self) -> ClosingView {
         let sessions = self.closer.sessions(&self.name, &self.drained());
-        ClosingView { jobs: self.closer.jobs(&self.name), sessions, ..ClosingView::default() }
+        let jobs = self.closer.jobs(&self.name);
+        let port_shortages = ports::shortages(&self.name, &self.pools.load(), &jobs);
+        ClosingView { jobs, sessions, port_shortages, ..ClosingView::default() }
     }
 
     fn closing_members(&self) -> Vec<ClosingMemberView> {

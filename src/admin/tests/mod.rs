@@ -250,11 +250,11 @@ impl AdminBackend for FakeBackend {
         Box::pin(async { Some("orders.json: disk full".to_owned()) })
     }
 
-    fn order(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError> {
+    fn resolve(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError> {
         if order.pool == Some("full") {
             return Err(OverrideError::TooMany(256));
         }
-        let mut drained = self.drained.lock().unwrap();
+        let drained = self.drained.lock().unwrap();
         let known = KnownEndpoint {
             pool: "emqx".into(),
             endpoint: broker(),
@@ -264,7 +264,12 @@ impl AdminBackend for FakeBackend {
             ordered: drained.last().is_some_and(|(_, _, on)| *on),
             usable: true,
         };
-        let decision = order.decide(&[known], &["emqx".to_owned()])?;
+        Ok(order.decide(&[known], &["emqx".to_owned()])?)
+    }
+
+    fn order(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError> {
+        let decision = self.resolve(order)?;
+        let mut drained = self.drained.lock().unwrap();
         drained.push((decision.endpoint, order.pool.map(str::to_owned), order.on));
         Ok(decision)
     }

@@ -17,8 +17,8 @@ use tidegate_tier::orders::{
     EndpointOrder, EndpointOverride, OrderEntry, OrderLimitError, OrderSubject,
 };
 
-/// Writes an order for all pools that it refers to, or for none.
-pub(crate) fn write(
+/// Finds the endpoint and the pools that an order refers to.
+pub(crate) fn resolve(
     orders: &Orders,
     pools: &PoolSet,
     order: &OrderRequest<'_>,
@@ -41,6 +41,16 @@ pub(crate) fn write(
         });
         decision.no_longer_ends = replaced.filter_map(|held| held.word.until_ms).max();
     }
+    Ok(decision)
+}
+
+/// Writes an order for all pools that it refers to, or for none.
+pub(crate) fn write(
+    orders: &Orders,
+    pools: &PoolSet,
+    order: &OrderRequest<'_>,
+) -> Result<Decision, OverrideError> {
+    let decision = resolve(orders, pools, order)?;
     let entry = |pool: &String, endpoint| OrderEntry {
         subject: OrderSubject::Endpoint { pool: pool.clone(), endpoint, action: order.action },
         on: order.on,

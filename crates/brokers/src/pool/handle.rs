@@ -33,6 +33,7 @@ use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnaps
 use tidegate_tier::joining::logins::{FailingLogins, LoginWatch};
 use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
 use tidegate_tier::members::view::ClusterView;
+use tidegate_tier::ports::room::PortUsage;
 use tidegate_tier::ports::used_up::AddressPair;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -229,6 +230,12 @@ impl Pool {
     /// A connect has found no local port, so [`Pool::lease`] avoids that pair for a moment.
     pub fn record_used_up(&self, pair: AddressPair) {
         self.sources.record_used_up(pair);
+    }
+
+    /// The local ports towards an endpoint, if each source address has `ports`.
+    pub fn port_usage(&self, report: &EndpointReport, ports: u32) -> PortUsage {
+        let to = self.dual_stack.current(report.view.id());
+        PortUsage { used: report.traffic.own, all: self.settings.load().ports_towards(to, ports) }
     }
 
     /// The name in the configuration.
