@@ -23,6 +23,9 @@ pub struct Host {
     somaxconn: Option<u64>,
     syn_backlog: Option<u64>,
     tracked_max: Option<u64>,
+    files_max: Option<u64>,
+    watches_max: Option<u64>,
+    time_wait_reuse: Option<u64>,
 }
 
 /// The result of one check.
@@ -43,6 +46,9 @@ impl Host {
             somaxconn: setting("net/core/somaxconn"),
             syn_backlog: setting("net/ipv4/tcp_max_syn_backlog"),
             tracked_max: setting("net/netfilter/nf_conntrack_max"),
+            files_max: setting("fs/file-max"),
+            watches_max: setting("fs/epoll/max_user_watches"),
+            time_wait_reuse: setting("net/ipv4/tcp_tw_reuse"),
         }
     }
 
@@ -75,6 +81,8 @@ impl Host {
             },
             self.ports(addresses, per_broker),
         ];
+        findings.extend(self.time_wait(addresses, per_broker));
+        let sockets = 2 * connections + reserved;
         let tracked = (CONNTRACK_PER_CLIENT * connections).min(u64::from(u32::MAX));
         for (name, value, needed, description) in [
             ("net.core.somaxconn", self.somaxconn, backlog, "clients that wait to be accepted"),
@@ -85,6 +93,8 @@ impl Host {
                 tracked,
                 "tracked connections, of which each client needs several; or no tracking for these ports",
             ),
+            ("fs.file-max", self.files_max, sockets, "open files of all processes"),
+            ("fs.epoll.max_user_watches", self.watches_max, sockets, "sockets of one user"),
         ] {
             findings.extend(value.map(|value| HostFinding {
                 description: format!("{name} = {value}: {description}"),
@@ -93,6 +103,21 @@ impl Host {
         }
         findings.push(stop_in_order(config));
         findings
+    }
+
+    /// A connection that this side closes first keeps its port for a minute. So clients that all reconnect need their ports twice.
+    fn time_wait(&self, addresses: u64, per_broker: u64) -> Option<HostFinding> {
+        let value = self.time_wait_reuse?;
+        // The default, 2, only applies to loopback.
+        let reuses = value == 1;
+        let wait = if reuses { "a second" } else { "a minute" };
+        let is_short = !reuses && u64::from(self.local_ports.fast) * addresses < 2 * per_broker;
+        Some(HostFinding {
+            description: format!(
+                "net.ipv4.tcp_tw_reuse = {value}: the port of a closed connection is free after {wait}"
+            ),
+            advice: is_short.then(|| "set net.ipv4.tcp_tw_reuse = 1".to_owned()),
+        })
     }
 
     fn ports(&self, addresses: u64, per_broker: u64) -> HostFinding {
@@ -219,6 +244,9 @@ mod tests {
             somaxconn: Some(4096),
             syn_backlog: Some(8192),
             tracked_max: Some(u64::from(u32::MAX)),
+            files_max: Some(1 << 20),
+            watches_max: Some(1 << 20),
+            time_wait_reuse: Some(1),
         };
         let low = |host: Host| -> Vec<String> {
             let findings = host.evaluate(&config);
@@ -227,6 +255,14 @@ mod tests {
         assert_eq!(low(good), Vec::<String>::new());
         let stop = good.evaluate(&config).pop().unwrap().description;
         assert!(stop.starts_with("a stop gives 11000 clients"), "{stop}");
+        let stock = Host { time_wait_reuse: Some(2), ..good };
+        let local_ports = LocalPorts { all: 300_000, fast: 300_000 };
+        assert_eq!(low(stock), Vec::<String>::new());
+        assert_eq!(low(Host { local_ports, ..stock }), ["set net.ipv4.tcp_tw_reuse = 1"]);
+        assert_eq!(
+            low(Host { files_max: Some(100_000), watches_max: Some(200_000), ..good }),
+            ["set fs.file-max = 1048575", "set fs.epoll.max_user_watches = 1048575"]
+        );
         let poor = Host {
             local_ports: LocalPorts { all: 1, fast: 1 },
             somaxconn: Some(128),

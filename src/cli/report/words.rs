@@ -20,7 +20,7 @@ protocolversion internalerror closenotify unexpectedmessage badrecordmac recordo
 unknownissuer notvalidyet notvalidforname expired invalidcertificate tlsv1 records found query nxdomain servfail";
 
 /// Words with digits or dots, of which others may be names, and words of the report itself.
-const UNUSUAL: [&str; 18] = [
+const UNUSUAL: [&str; 21] = [
     "tlsv1.2",
     "tlsv1.3",
     "x.509",
@@ -30,6 +30,9 @@ const UNUSUAL: [&str; 18] = [
     "net.core.somaxconn",
     "net.ipv4.tcp_max_syn_backlog",
     "net.ipv4.ip_local_port_range",
+    "net.ipv4.tcp_tw_reuse",
+    "fs.file-max",
+    "fs.epoll.max_user_watches",
     "net.netfilter.nf_conntrack_max",
     "resolv.conf",
     "tidegate.toml",
