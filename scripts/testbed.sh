@@ -320,6 +320,18 @@ command_page() {
     in_namespace python3 -m pytest "$scripts_dir/testbed/test_page.py" "$@"
 }
 
+# Measures the CPU time of a connect with 10 % and 90 % of the local ports in use, beside HAProxy.
+#
+#   testbed.sh ports       about two minutes; needs Linux 6.8 and the right to a network namespace
+#
+# Exits with 1 if a connect at 90 % costs more than 1.5 times that at 10 %, or more than a fifth of HAProxy's, and with 2 without a result.
+command_ports() {
+    find_programs
+    need sysctl=procps || exit 2
+    ulimit -n "$(ulimit -Hn)"
+    in_namespace python3 -u -m testbed.experiments.ports "$@"
+}
+
 # Tests what the status page and `tidegate top` say about a tier of three with mosquitto.
 #
 #   testbed.sh problems COMMAND

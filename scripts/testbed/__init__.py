@@ -29,7 +29,7 @@ scripts/testbed.sh lists and runs the commands. Their modules, and those that on
     large/       large                one instance at full size, in an emulated guest
     chains/      chains               client certificates, good and bad
     bench/       bench, instructions
-    experiments/ fairness, storm, scale, split, cluster-cost
+    experiments/ fairness, storm, scale, split, ports, cluster-cost
     containers/  cluster, memory      also for scripts/package/test-deb.sh
     test_page    page
     guide/       guide
