@@ -6,7 +6,6 @@ use super::selection::Selector;
 use std::collections::BTreeMap;
 use tidegate_brokers::pool::{EndpointReport, Pool};
 use tidegate_runtime::clock::now;
-use tidegate_runtime::local_ports::LocalPorts;
 use tidegate_tier::closing::job::{JobCause, JobKey};
 use tidegate_tier::closing::vanished::{
     EmptyingObstacle, Occupancy, emptying_obstacle, endpoints_to_empty,
@@ -56,7 +55,6 @@ fn endpoints(pool: &Pool) -> Vec<EndpointId> {
 }
 
 pub(super) fn occupancies<'r>(pool: &Pool, reports: &'r [EndpointReport]) -> Vec<Occupancy<'r>> {
-    let ports = LocalPorts::read().all;
     let pool_limit = pool.settings().max_connections;
     let aliases = pool.dual_stack.aliases();
     // DNS still lists the other address of a dual-stack broker.
@@ -65,7 +63,6 @@ pub(super) fn occupancies<'r>(pool: &Pool, reports: &'r [EndpointReport]) -> Vec
         view: &report.view,
         connections: report.cluster,
         limit: report.view.target.max_connections.or(pool_limit),
-        ports: pool.port_usage(report, ports),
     });
     endpoints.collect()
 }

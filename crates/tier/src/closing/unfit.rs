@@ -4,7 +4,6 @@ use super::vanished::Occupancy;
 use crate::endpoint::EndpointId;
 use crate::health::routing::RoutingVerdict;
 use crate::health::snapshot::{EndpointSnapshot, EndpointState};
-use crate::ports::room::port_shortage;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -37,9 +36,6 @@ pub enum UnfitObstacle {
     /// The clients would be closed, and then refused or sent back.
     #[error("max_connections leaves the other brokers no room for the clients")]
     NoRoom,
-    /// The same for the clients of this instance.
-    #[error("this instance has too few local ports to the other brokers")]
-    NoPorts,
     /// A cluster that is overloaded drops the probe's messages, too. The few brokers that are left would not survive its clients.
     #[error("most clients of the pool would have to move")]
     MostClients,
@@ -85,10 +81,6 @@ pub fn unfit_to_empty(
             && each.view.target.priority <= priority
             && unfit_since(each.view).is_none()
     });
-    let emptied = unfit.clone().map(|(each, _)| each.ports);
-    if port_shortage(emptied, others.clone().map(|each| each.ports)).is_some() {
-        return Err(UnfitObstacle::NoPorts);
-    }
     let room = others.map(Occupancy::room).reduce(u64::saturating_add);
     let needed: u64 = unfit.clone().map(|(each, _)| each.connections).sum();
     if room.ok_or(UnfitObstacle::NoOtherBroker)? < needed {
@@ -103,7 +95,6 @@ mod tests {
     use crate::endpoint::Target;
     use crate::fixtures::{endpoint as id, start};
     use crate::health::routing::RoutingStanding;
-    use crate::ports::room::PortUsage;
     use EndpointState::{Down, Draining, Up};
     use UnfitObstacle::{MostClients, NoMajority, NoOtherBroker, NoRoom};
 
@@ -137,29 +128,10 @@ mod tests {
                     view,
                     connections: *connections,
                     limit: None,
-                    ports: PortUsage::default(),
                 })
                 .collect();
             let found = cut_off_to_empty(&endpoints, &routing, Duration::ZERO, now);
             assert_eq!(found, expected, "{cut_off:?} {heard:?}");
-        }
-    }
-
-    #[test]
-    fn no_broker_is_emptied_without_local_ports_for_its_clients() {
-        let now = start();
-        let views = [(1, Up), (2, Draining)]
-            .map(|(last, state)| EndpointSnapshot::new(Target::plain(id(last)), state, now));
-        for (all, expected) in [(100, None), (99, Some(UnfitObstacle::NoPorts))] {
-            let ports = PortUsage { used: 50, all };
-            let endpoints = views.each_ref().map(|view| Occupancy {
-                view,
-                connections: 150,
-                limit: None,
-                ports,
-            });
-            let since = |view: &EndpointSnapshot| (view.state == Draining).then_some(now);
-            assert_eq!(unfit_to_empty(&endpoints, since, Duration::ZERO, now).err(), expected);
         }
     }
 
@@ -181,10 +153,8 @@ mod tests {
                 EndpointSnapshot::new(target, *state, began)
             });
             let views: Vec<_> = views.collect();
-            let endpoints: Vec<_> = views
-                .iter()
-                .map(|view| Occupancy { view, connections: 50, limit, ports: PortUsage::default() })
-                .collect();
+            let endpoints: Vec<_> =
+                views.iter().map(|view| Occupancy { view, connections: 50, limit }).collect();
             let since = |view: &EndpointSnapshot| (view.state == Draining).then_some(began);
             let now = began + Duration::from_secs(after_s);
             assert_eq!(unfit_to_empty(&endpoints, since, grace, now), expected, "{brokers:?}");

@@ -3,7 +3,6 @@
 
 use crate::endpoint::EndpointId;
 use crate::health::snapshot::{EndpointSnapshot, EndpointState};
-use crate::ports::room::{PortUsage, port_shortage};
 use std::time::{Duration, Instant};
 
 /// An endpoint with its connections over the tier.
@@ -15,8 +14,6 @@ pub struct Occupancy<'a> {
     pub connections: u64,
     /// The most that it may have.
     pub limit: Option<u32>,
-    /// The local ports of this instance towards it.
-    pub ports: PortUsage,
 }
 
 impl Occupancy<'_> {
@@ -35,9 +32,6 @@ pub enum EmptyingObstacle {
     /// The clients would be closed, and then refused.
     #[error("max_connections leaves the other brokers no room for the clients")]
     NoRoom,
-    /// The same for the clients of this instance.
-    #[error("this instance has too few local ports to the other brokers")]
-    NoPorts,
 }
 
 /// The endpoints that have to be emptied now.
@@ -58,10 +52,6 @@ pub fn emptying_obstacle(endpoints: &[Occupancy<'_>]) -> Option<EmptyingObstacle
     let up = endpoints.iter().filter(|each| each.view.state == EndpointState::Up);
     if vanished(endpoints).count() > up.clone().count() {
         return Some(EmptyingObstacle::MostAreMissing);
-    }
-    let emptied = vanished(endpoints).map(|each| each.ports);
-    if port_shortage(emptied, up.clone().map(|each| each.ports)).is_some() {
-        return Some(EmptyingObstacle::NoPorts);
     }
     let room = up.map(Occupancy::room);
     let needed: u64 = vanished(endpoints).map(|each| each.connections).sum();
@@ -105,32 +95,10 @@ mod tests {
             let views: Vec<_> = views.collect();
             let endpoints = views.iter().zip(states);
             let endpoints: Vec<_> = endpoints
-                .map(|(view, &(_, _, connections))| Occupancy {
-                    view,
-                    connections,
-                    limit,
-                    ports: PortUsage::default(),
-                })
+                .map(|(view, &(_, _, connections))| Occupancy { view, connections, limit })
                 .collect();
             let found = endpoints_to_empty(&endpoints, Duration::from_secs(10), now);
             assert_eq!(found, due.iter().copied().map(id).collect::<Vec<_>>(), "{states:?}");
-        }
-    }
-
-    #[test]
-    fn no_broker_is_emptied_without_local_ports_for_its_clients() {
-        let now = start();
-        let views = [(1, Up), (2, Vanished)]
-            .map(|(last, state)| EndpointSnapshot::new(Target::plain(id(last)), state, now));
-        for (all, expected) in [(100, None), (99, Some(EmptyingObstacle::NoPorts))] {
-            let ports = PortUsage { used: 50, all };
-            let endpoints = views.each_ref().map(|view| Occupancy {
-                view,
-                connections: 150,
-                limit: None,
-                ports,
-            });
-            assert_eq!(emptying_obstacle(&endpoints), expected);
         }
     }
 
@@ -148,10 +116,8 @@ mod tests {
                 EndpointSnapshot::new(Target::plain(id(last)), *state, start())
             });
             let views: Vec<_> = views.collect();
-            let endpoints: Vec<_> = views
-                .iter()
-                .map(|view| Occupancy { view, connections: 50, limit, ports: PortUsage::default() })
-                .collect();
+            let endpoints: Vec<_> =
+                views.iter().map(|view| Occupancy { view, connections: 50, limit }).collect();
             assert_eq!(emptying_obstacle(&endpoints), expected, "{states:?}");
         }
     }
