@@ -44,7 +44,9 @@ impl Closer {
         }
         let all = self.select(cause, |_| true);
         let rates = all.iter().filter_map(|one| limits.close_rate(cause, &one.chosen));
-        let needed = Duration::from_secs_f64(rates.fold(0.0, |sum, rate| sum + rate.recip()));
+        // The deadline sets one pace for all connections, also those of pools without a limit.
+        let needed =
+            Duration::from_secs_f64(all.len() as f64 / rates.fold(f64::INFINITY, f64::min));
         if needed > time {
             let key = if cause == JobCause::Upgrade {
                 "instance.handover_drain"

@@ -123,6 +123,8 @@ impl PeerJobs {
                 *known = rate.max(*known);
             }
         }
+        // Banned clients do not come back.
+        by_tag.remove(&JobKey::new(JobCause::Ban).tag());
         let drain = by_tag.remove(&drain).map_or(0.0, f64::from);
         let mut others: Vec<_> = by_tag.into_values().collect();
         others.sort_unstable();
@@ -197,6 +199,16 @@ mod tests {
         ]);
         assert_eq!([false, true].map(|is_new| peers.sharers(&kick, is_new)), [4, 5]);
         assert_eq!([false, true].map(|is_new| peers.sharers(&drain, is_new)), [2, 3]);
+    }
+
+    #[test]
+    fn a_ban_takes_no_part_of_what_admission_allows() {
+        for (other, expected) in [(JobCause::Ban, 80.0), (JobCause::Kick, 40.0)] {
+            let report = |cause| JobReport { tag: JobKey::new(cause).tag(), ..reports(&[500])[0] };
+            let jobs =
+                PeerJobs::default().competing([JobCause::Empty, other].map(report).into_iter());
+            assert!((jobs.part(JobCause::Empty, 80.0) - expected).abs() < 0.01, "{other:?}");
+        }
     }
 
     #[test]
