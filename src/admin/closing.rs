@@ -7,7 +7,9 @@ use tidegate_api::closing::{ClosingView, JobView, PortShortageView, SessionsView
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::MemberResponse;
 use tidegate_api::route::FORCE;
+use tidegate_runtime::local_ports::LocalPorts;
 use tidegate_tier::orders::resolve::OrderRequest;
+use tidegate_tier::ports::room::may_lack_ports;
 
 pub(super) async fn closing_of_tier(backend: &dyn AdminBackend) -> ClosingView {
     let responses = backend.query_members(&MemberRequest::Closing).await;
@@ -34,7 +36,9 @@ pub(super) async fn refusal_for_ports(
     backend: &dyn AdminBackend,
     order: &OrderRequest<'_>,
 ) -> Option<ApiReply> {
-    if order.force {
+    // The query waits for a member that has stalled, and meanwhile the broker would be neither drained nor possible to undrain.
+    let connections = backend.pools().iter().map(|pool| pool.cluster_connections).sum();
+    if order.force || !may_lack_ports(connections, LocalPorts::read().all) {
         return None;
     }
     // The caller reports an invalid order.

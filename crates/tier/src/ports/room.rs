@@ -21,6 +21,12 @@ pub struct PortShortage {
     pub free: u64,
 }
 
+/// Whether any instance of a tier with so many connections can have a shortage. `ports` is the range of this one. Another may have half of
+/// that: Linux's default range is just over half of the one that we advise.
+pub fn may_lack_ports(connections: u64, ports: u32) -> bool {
+    connections > u64::from(ports / 2)
+}
+
 /// `None`: the ports suffice, or no broker is `taking` clients, for which more ports are no cure.
 pub fn port_shortage(
     emptied: impl IntoIterator<Item = PortUsage>,
@@ -51,5 +57,11 @@ mod tests {
             let found = port_shortage(emptied.iter().map(usage), taking.iter().map(usage));
             assert_eq!(found, expected.map(|(needed, free)| PortShortage { needed, free }));
         }
+    }
+
+    #[test]
+    fn a_tier_that_fits_into_the_default_range_of_one_broker_lacks_no_ports() {
+        assert!(!may_lack_ports(14_000, 28_232));
+        assert!(may_lack_ports(28_233, 55_295));
     }
 }
