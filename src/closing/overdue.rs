@@ -66,7 +66,7 @@ impl Closer {
             key,
             selection: Selection::Repeated((rule.selector)(pool, endpoint)),
             pace: JobPace::Braked(rate),
-            admission: AdmissionRule::Keep,
+            admission: AdmissionRule::of_cause(rule.cause),
             until: until_cancelled(),
         });
         self.submit_all(jobs.collect());

@@ -112,3 +112,15 @@ fn an_evacuation_moves_all_clients_before_the_broker_closes_them() {
         assert_harmless(&world, 300, 10_000).await;
     });
 }
+
+#[test]
+fn the_clients_of_a_dead_host_do_not_wait_for_the_budget() {
+    setup(FIXED).run(|world| async move {
+        fill_first_broker(&world, 400, None).await;
+        world.brokers.lock().down.insert(0);
+        world.brokers.lock().silent_hosts.insert(0, now_ms());
+        assert!(world.wait_until(60_000, || world.closed() > 0).await);
+        // Within the budget it would take 25 s.
+        assert!(world.wait_until(20_000, || world.closed() == 400).await, "{}", world.closed());
+    });
+}

@@ -4,6 +4,7 @@
 //! just closed, until their holds expire. The limit is read for each connection when its turn comes, so it follows reloads and an adaptive
 //! budget, and a job that spans several pools is slow only for the clients of a limited one.
 
+use super::job::JobCause;
 use std::time::{Duration, Instant};
 
 /// The part of the configured budget that planned closes may use. The rest is for other clients.
@@ -70,7 +71,7 @@ pub enum AdmissionRule {
     Keep,
     /// It exceeds the limit only as far as it must to close its last connection by then.
     FinishBy(Instant),
-    /// An operator has chosen its pace, or its clients do not come back.
+    /// An operator has chosen its pace, or its clients do not come back or cannot wait.
     Ignore,
 }
 
@@ -78,6 +79,11 @@ impl AdmissionRule {
     /// For a command, with its `--rate`.
     pub const fn of_command(rate: Option<u32>) -> Self {
         if rate.is_some() { Self::Ignore } else { Self::Keep }
+    }
+
+    /// For a job that no operator has started. The clients of a dead host lose messages until they are closed, and have no will to save.
+    pub fn of_cause(cause: JobCause) -> Self {
+        if cause == JobCause::EndpointDown { Self::Ignore } else { Self::Keep }
     }
 
     /// The rate below which no limit slows a member that has `left` connections to close.
