@@ -90,7 +90,7 @@ impl BufferWatch {
             tracing::warn!(
                 connections,
                 max,
-                "buffers have exceeded limits.memory: closed the connections that held most; add memory, or send large messages to fewer clients at once"
+                "buffers have taken memory beyond limits.memory: closed the connections that held most; raise the limit, or send large messages to fewer clients at once"
             );
         }
         if has_changed || connections > 0 {
