@@ -66,7 +66,8 @@ secretName: tidegate
 # another name. Nothing else creates, changes or deletes them: not an upgrade, a rollback, an uninstall or `helm template`.
 createSecrets: true
 
-# Maximum number of client connections per instance. It must fit the memory limit in resources below.
+# Maximum number of client connections per instance. It must fit the memory limit in resources below: 50000 with TLS take
+# about half of 1Gi, and leave room for the buffers of 1500 slow downloads. Raise the memory request to what your clients take.
 maxConnections: 50000
 # Connections that a drain closes per second. terminationGracePeriodSeconds has to be longer than
 # 25 s + maxConnections / drainRate, or the rest is closed at once.
