@@ -15,9 +15,6 @@ const INITIAL_RECEIVED_BYTES: usize = 64 * 1024;
 /// With a smaller window, the sender waits for a timer before each segment. On loopback a segment has 64 KiB.
 const WINDOW_SEGMENTS_MIN: usize = 3;
 
-/// A new sample moves the smoothed round trip by one such part of the difference (RFC 6298).
-const SMOOTHING_PARTS: u32 = 8;
-
 /// The size of [`BufferBound::Small`].
 pub const SMALL_BYTES: usize = 16 * 1024;
 
@@ -29,8 +26,8 @@ const QUICK_KIB: u16 = 1024;
 pub struct SenderPath {
     /// The least round trip, including that of the handshake.
     pub least: Duration,
-    /// The smoothed round trip of what was sent to the peer. Delayed acknowledgements lengthen it.
-    pub smoothed: Duration,
+    /// The estimate from data that was sent to the peer, or zero. Delayed acknowledgements lengthen it.
+    pub sending: Duration,
     /// The estimate from received data, or zero. Pauses of the sender lengthen it.
     pub receiving: Duration,
     /// The largest segment that the peer may send.
@@ -45,11 +42,7 @@ impl SenderPath {
 
     /// A client's handshake may have been with a SYN proxy next to this host. Both later estimates only err upwards, so one is enough.
     fn is_near_after_handshake(self) -> bool {
-        // The only other sample may be that of the CONNACK.
-        let sending = self.least + self.smoothed.saturating_sub(self.least) * SMOOTHING_PARTS;
-        let has_sample = self.smoothed != self.least;
-        has_sample && sending < NEAR_ROUND_TRIP
-            || !self.receiving.is_zero() && self.receiving < NEAR_ROUND_TRIP
+        [self.sending, self.receiving].iter().any(|time| !time.is_zero() && *time < NEAR_ROUND_TRIP)
     }
 }
 
@@ -126,8 +119,8 @@ impl BufferSizing {
             BufferBound::Large => BufferBound::Large,
             BufferBound::Small | BufferBound::Usual => BufferBound::Usual,
         };
-        // The kernel may need more data to find a sender near, so that is asked again at growing distances.
-        let is_due = read.is_full && !self.is_near && self.full_reads.is_power_of_two();
+        // The kernel may need more data to find a sender near, and can grow the buffer to megabytes in the next two reads.
+        let is_due = read.is_full && !self.is_near && self.full_reads < u8::MAX;
         (std::mem::replace(&mut self.bound, bound) != bound || is_due).then_some(bound)
     }
 
@@ -165,8 +158,8 @@ mod tests {
     const KIB: usize = 1024;
 
     fn path(round_trips_us: [u64; 3], segment_bytes: usize) -> SenderPath {
-        let [least, smoothed, receiving] = round_trips_us.map(Duration::from_micros);
-        SenderPath { least, smoothed, receiving, segment_bytes }
+        let [least, sending, receiving] = round_trips_us.map(Duration::from_micros);
+        SenderPath { least, sending, receiving, segment_bytes }
     }
 
     #[test]
@@ -177,9 +170,9 @@ mod tests {
             // It delays its acknowledgements.
             ([20, 30_000, 1000], true),
             // Behind a SYN proxy: 200 ms away, 5 ms away, and before anything was sent to it.
-            ([20, 25_017, 200_000], false),
-            ([20, 642, 0], false),
-            ([20, 20, 200_000], false),
+            ([20, 200_000, 200_000], false),
+            ([20, 5000, 0], false),
+            ([20, 0, 200_000], false),
             ([40_000, 40_100, 1000], false),
         ] {
             assert_eq!(path(round_trips_us, 1448).is_near(true), is_near, "{round_trips_us:?}");

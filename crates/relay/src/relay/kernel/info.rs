@@ -21,15 +21,18 @@ mod field {
     /// Four bytes: state, congestion state, retransmissions, probes.
     pub(super) const COUNTS: usize = 0;
     pub(super) const RTO_US: usize = 2;
+    pub(super) const SEND_MSS: usize = 4;
     pub(super) const UNACKNOWLEDGED: usize = 6;
     pub(super) const LAST_DATA_SENT_MS: usize = 11;
     pub(super) const LAST_DATA_RECEIVED_MS: usize = 13;
     pub(super) const LAST_ACK_RECEIVED_MS: usize = 14;
-    pub(super) const RTT_US: usize = 17;
     pub(super) const ADVERTISED_MSS: usize = 21;
     pub(super) const RECEIVER_RTT_US: usize = 23;
     pub(super) const NOT_SENT_BYTES: usize = 36;
     pub(super) const MIN_RTT_US: usize = 37;
+    pub(super) const DATA_SEGMENTS_SENT: usize = 39;
+    /// Two words: bytes in a second.
+    pub(super) const DELIVERY_RATE: usize = 40;
 }
 
 /// The beginning of `struct tcp_info`, which every Linux has.
@@ -37,10 +40,10 @@ mod field {
 struct TcpTimes;
 getsockopt_impl!(TcpTimes, libc::IPPROTO_TCP, libc::TCP_INFO, [u32; 15], GetStruct<[u32; 15]>);
 
-/// The same up to `tcpi_min_rtt`, which Linux has had since 4.6.
+/// The same up to `tcpi_delivery_rate`, which Linux has had since 4.9.
 #[derive(Clone, Copy)]
 struct TcpTransfer;
-getsockopt_impl!(TcpTransfer, libc::IPPROTO_TCP, libc::TCP_INFO, [u32; 38], GetStruct<[u32; 38]>);
+getsockopt_impl!(TcpTransfer, libc::IPPROTO_TCP, libc::TCP_INFO, [u32; 42], GetStruct<[u32; 42]>);
 
 /// The first numbers of `SO_MEMINFO`, up to `SK_MEMINFO_WMEM_QUEUED`. Linux has had it since 4.12.
 #[derive(Clone, Copy)]
@@ -87,7 +90,7 @@ impl KernelSupport {
         }
         if !self.has_transfer {
             tidegate_runtime::warn!(
-                "this kernel lacks the TCP_INFO of Linux 4.6: socket_buffer bounds no receive buffer, and a reset leaves its port in TIME_WAIT"
+                "this kernel lacks the TCP_INFO of Linux 4.9: socket_buffer bounds no receive buffer, and a reset leaves its port in TIME_WAIT"
             );
         }
         if !self.has_memory {
@@ -184,7 +187,7 @@ impl TransferInfo {
         Ok(Self {
             path: SenderPath {
                 least: micros(info[field::MIN_RTT_US]),
-                smoothed: micros(info[field::RTT_US]),
+                sending: sending_time(&info),
                 receiving: micros(info[field::RECEIVER_RTT_US]),
                 segment_bytes: info[field::ADVERTISED_MSS] as usize,
             },
@@ -196,6 +199,17 @@ impl TransferInfo {
             unsent: info[field::NOT_SENT_BYTES] as usize,
         })
     }
+}
+
+/// The time for all sent segments at the delivery rate, or zero. It is at least the round trip in which the kernel has measured that rate.
+///
+/// The kernel keeps the best rate while there is little to send. Its smoothed round trip would be spoilt by one delayed acknowledgement.
+fn sending_time(info: &[u32; 42]) -> Duration {
+    let [first, second] = [0, 1].map(|word| u64::from(info[field::DELIVERY_RATE + word]));
+    let rate =
+        if cfg!(target_endian = "little") { second << 32 | first } else { first << 32 | second };
+    let bytes = f64::from(info[field::DATA_SEGMENTS_SENT]) * f64::from(info[field::SEND_MSS]);
+    Duration::try_from_secs_f64(bytes / rate as f64).unwrap_or_default()
 }
 
 /// The buffers of a socket in bytes, including the kernel's bookkeeping.
