@@ -142,6 +142,7 @@ impl<P: Admission + 'static> EventLoop<P> {
         Ok(())
     }
 
+    #[inline(never)]
     fn take_work(&mut self, work: Work<P>) {
         match work {
             Work::Serve(AcceptedConnection { context, socket, client, admitted }) => {
@@ -213,6 +214,7 @@ impl<P: Admission + 'static> EventLoop<P> {
     }
 
     #[cold]
+    #[inline(never)]
     fn start_probes(&self) {
         let pacer = &self.inbox.registry().keepalive;
         pacer.run_batch(|key, side| self.session(key)?.relay()?.take_keep_alive_turn(side));

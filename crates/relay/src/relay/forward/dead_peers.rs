@@ -36,6 +36,7 @@ pub(super) enum DeadPeerWatch {
 impl Relay {
     /// Sets the kernel's timeouts of both sides. Until then the client's socket has those of the listener, or of the process that it came
     /// from.
+    #[inline(never)]
     pub(super) fn enable_keep_alive(&mut self) {
         let before = std::mem::replace(&mut self.watch, DeadPeerWatch::Kernel);
         let (Some(of_client), Some(usual)) = (self.client_keep_alive(), self.usual_keep_alive())
@@ -53,6 +54,7 @@ impl Relay {
     }
 
     /// Does what the closer has requested of the broker's host.
+    #[inline(never)]
     pub(super) fn serve_host_watch(&self) {
         let host = &self.guard.connection.host;
         let usual = self.usual_keep_alive();

@@ -313,12 +313,20 @@ impl Direction {
         }
         Poll::Ready(match ready!(self.poll_step(path, source, sink, env)) {
             Step::Bytes(length) => {
-                match path {
-                    RelayPath::ToBroker => env.guard.moved_from_client(length),
-                    RelayPath::ToClient => env.guard.moved_to_client(length),
+                let total = match path {
+                    RelayPath::ToBroker => {
+                        env.guard.moved_from_client(length);
+                        env.guard.connection.from_client.get()
+                    }
+                    RelayPath::ToClient => {
+                        env.guard.moved_to_client(length);
+                        env.guard.connection.to_client.get()
+                    }
+                };
+                if self.moved == SentPackets::None {
+                    self.moved = SentPackets::Settled;
                 }
-                self.moved = self.moved.max(SentPackets::Settled);
-                self.buffers.record(length, source, sink, env.guard);
+                self.buffers.record(length, total, source, sink, env.guard);
                 Ok(length)
             }
             Step::Nothing => Ok(0),
@@ -460,7 +468,9 @@ impl Direction {
             guard.connection.details().subscribe(subscription);
         }
         self.disconnect_hint = DisconnectHint::of(bytes);
-        self.moved = self.moved.max(SentPackets::of(bytes));
+        if SentPackets::of(bytes) == SentPackets::Unanswered {
+            self.moved = SentPackets::Unanswered;
+        }
     }
 
     /// Sends what has passed a gate.

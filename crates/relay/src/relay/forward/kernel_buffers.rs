@@ -17,6 +17,9 @@ use tidegate_wire::buffers::ReadBuffers;
 /// container, the readings would otherwise cost a third as much as the transfer.
 const QUICK_DISCOUNT: usize = 16;
 
+/// Short reads are looked at once in so many bytes, so that a message costs only a comparison.
+const SAMPLE_BYTES: usize = 4096;
+
 #[derive(Debug, Default)]
 pub(super) struct KernelBuffers {
     /// `None`: it has had no use for its [`BufferSizing`]. The worker keeps those, so that idle connections need not.
@@ -24,11 +27,27 @@ pub(super) struct KernelBuffers {
 }
 
 impl KernelBuffers {
-    /// Call this for each read that has been forwarded.
+    /// Call this for each read that has been forwarded. `total` counts all bytes of the direction, including these.
     #[inline]
     pub(super) fn record(
         &mut self,
         bytes: usize,
+        total: u64,
+        source: &Stream,
+        sink: &Stream,
+        guard: &ConnectionGuard,
+    ) {
+        if total % (SAMPLE_BYTES as u64) < bytes as u64 {
+            self.record_sample(bytes.max(SAMPLE_BYTES), total, source, sink, guard);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn record_sample(
+        &mut self,
+        bytes: usize,
+        total: u64,
         source: &Stream,
         sink: &Stream,
         guard: &ConnectionGuard,
@@ -36,26 +55,16 @@ impl KernelBuffers {
         let pressure = &guard.context.registry.pressure;
         let is_large = self.bound == Some(BufferBound::Large);
         pressure.count_forwarded(if is_large { bytes / QUICK_DISCOUNT } else { bytes });
-        if bytes >= SMALL_BYTES || pressure.is_tight() || self.are_small() {
-            self.resize(bytes, source, sink, guard);
-        }
-    }
-
-    #[inline(never)]
-    fn resize(&mut self, bytes: usize, source: &Stream, sink: &Stream, guard: &ConnectionGuard) {
-        let forwarded = match source.socket().side() {
-            Side::Client => guard.connection.from_client.get(),
-            Side::Broker => guard.connection.to_client.get(),
-        };
-        // All of it would fit into small buffers.
-        if forwarded < SMALL_BYTES as u64 {
+        let may_change = bytes >= SMALL_BYTES || pressure.is_tight() || self.are_small();
+        // So little would fit into small buffers anyway.
+        if !may_change || total < SMALL_BYTES as u64 {
             return;
         }
         let read = ForwardedRead {
             bytes,
             is_full: bytes >= ReadBuffers::READ_BYTES,
             second: second(guard),
-            is_memory_tight: guard.context.registry.pressure.is_tight(),
+            is_memory_tight: pressure.is_tight(),
         };
         let mut sizing = sizing(source, guard);
         if self.bound.is_none() {

@@ -162,6 +162,8 @@ impl Relay {
     }
 
     /// Moves to another process if that was requested and nothing is buffered. `true`: it is over here.
+    #[cold]
+    #[inline(never)]
     fn try_migrate(&mut self, admitted: Option<&impl Admission>) -> bool {
         let connection = &self.guard.connection;
         let is_ending = self.up.has_ended() || self.down.has_ended() || self.guard.has_end();
@@ -449,6 +451,8 @@ impl Relay {
     }
 
     /// Handles requests from other threads: orders, the host watch, pings and checks. Returns the end if there is one.
+    #[cold]
+    #[inline(never)]
     fn handle_requests(&mut self, admitted: Option<&impl Admission>) -> Option<ConnectionEnd> {
         if let Some(reason) = self.guard.connection.order() {
             self.client.set_close_reason(reason);
