@@ -20,7 +20,6 @@ pub(crate) struct BufferWatch {
     /// What has changed is logged then, because it may change many times in a second.
     next_log_at: Instant,
     is_logged_as_tight: bool,
-    unlogged_closes: usize,
 }
 
 impl BufferWatch {
@@ -32,7 +31,6 @@ impl BufferWatch {
             next_search_at: now(),
             next_log_at: now(),
             is_logged_as_tight: false,
-            unlogged_closes: 0,
         }
     }
 
@@ -44,26 +42,46 @@ impl BufferWatch {
     pub(super) async fn act_on(
         &mut self,
         reading: Option<MemoryUse>,
-        read_again: impl FnOnce() -> Option<MemoryUse>,
+        read_again: impl Fn() -> Option<MemoryUse>,
     ) {
         let Some(memory) = self.with_own_buffers(reading) else {
             self.is_tight = false;
-            return self.budget.pressure().set(false, 0);
+            return self.budget.pressure().set(false, false, 0);
         };
         self.is_tight = memory.is_tight(self.is_tight);
-        self.budget.pressure().set(self.is_tight, memory.bytes_until_reading());
+        self.publish(memory);
         let began = now();
-        if memory.excess() > 0 && began >= self.next_search_at {
-            let closed =
-                self.workers.close_largest_holders(|| self.with_own_buffers(read_again())).await;
-            self.unlogged_closes += closed;
-            if closed == 0 {
-                self.next_search_at = now() + (now() - began) * PAUSE_FACTOR;
-            }
+        if memory.excess() > 0 && began >= self.next_search_at && self.search(read_again).await == 0
+        {
+            self.next_search_at = now() + (now() - began) * PAUSE_FACTOR;
         }
         if began >= self.next_log_at {
             self.log_changes(memory);
         }
+    }
+
+    /// Closes the largest holders, and returns their number. Readings go on meanwhile, because the workers close others by them.
+    async fn search(&self, read: impl Fn() -> Option<MemoryUse>) -> usize {
+        let read = || self.with_own_buffers(read()).inspect(|memory| self.publish(*memory));
+        let mut closing = std::pin::pin!(self.workers.close_largest_holders(&read));
+        loop {
+            let closed = tokio::select! {
+                closed = &mut closing => Some(closed),
+                () = self.reading_due() => None,
+            };
+            read();
+            if let Some(closed) = closed {
+                return closed;
+            }
+        }
+    }
+
+    fn publish(&self, memory: MemoryUse) {
+        self.budget.pressure().set(
+            self.is_tight,
+            memory.excess() > 0,
+            memory.bytes_until_reading(),
+        );
     }
 
     fn with_own_buffers(&self, reading: Option<MemoryUse>) -> Option<MemoryUse> {
@@ -75,7 +93,7 @@ impl BufferWatch {
         let MemoryUse { used, buffers, max, .. } = memory;
         let has_changed =
             std::mem::replace(&mut self.is_logged_as_tight, self.is_tight) != self.is_tight;
-        let connections = std::mem::take(&mut self.unlogged_closes);
+        let connections = self.budget.pressure().take_closes();
         if has_changed && self.is_tight {
             tracing::info!(
                 used,

@@ -24,7 +24,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Wake as _, Waker};
 use std::time::Duration;
-use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::storm::{Agenda, Step};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -162,7 +161,7 @@ impl<P: Admission + 'static> EventLoop<P> {
             }
             Work::Shed(connections, reply) => {
                 for HoldingConnection(connection) in connections {
-                    connection.order_close(CloseReason::SlowConsumer);
+                    self.inbox.registry().shed(&connection);
                     self.poll(connection.waker.key);
                 }
                 let _gone = reply.send(());

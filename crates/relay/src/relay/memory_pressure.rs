@@ -20,24 +20,36 @@ const MISSED_READINGS_MAX: u64 = 4;
 #[derive(Debug, Default)]
 pub struct MemoryPressure {
     is_tight: AtomicBool,
+    has_excess: AtomicBool,
     /// Since the last reading.
     forwarded_bytes: AtomicU64,
     /// 0: there is no limit.
     bytes_until_reading: AtomicU64,
     reading_due: Notify,
+    closes: AtomicU64,
 }
 
 impl MemoryPressure {
     /// Passes the result of a reading to the workers. With 0 bytes, they request no further one.
-    pub fn set(&self, is_tight: bool, bytes_until_reading: u64) {
+    pub fn set(&self, is_tight: bool, has_excess: bool, bytes_until_reading: u64) {
         self.forwarded_bytes.store(0, Relaxed);
         self.bytes_until_reading.store(bytes_until_reading, Relaxed);
         self.is_tight.store(is_tight, Relaxed);
+        self.has_excess.store(has_excess, Relaxed);
     }
 
     /// Waits until the memory in use has to be read again. Cancel-safe.
     pub async fn reading_due(&self) {
         self.reading_due.notified().await;
+    }
+
+    /// How many connections were closed for their buffers since the last call.
+    pub fn take_closes(&self) -> u64 {
+        self.closes.swap(0, Relaxed)
+    }
+
+    pub(super) fn count_close(&self) {
+        self.closes.fetch_add(1, Relaxed);
     }
 
     #[cold]
@@ -84,6 +96,11 @@ impl WorkerPressure {
         self.unreported_bytes.store(unreported, Relaxed);
     }
 
+    /// Whether connections have to be closed for their buffers.
+    pub(super) fn has_excess(&self) -> bool {
+        self.shared.has_excess.load(Relaxed)
+    }
+
     /// Whether slow receivers get small buffers.
     #[inline]
     pub(super) fn is_tight(&self) -> bool {
@@ -109,9 +126,9 @@ mod tests {
             (shared.reading_due().now_or_never().is_some(), worker.is_tight())
         };
         assert_eq!(after(8192), (false, false), "without a limit");
-        shared.set(false, 1 << 20);
+        shared.set(false, false, 1 << 20);
         assert_eq!([1023, 1, 3072].map(after), [(false, false), (true, false), (true, true)]);
-        shared.set(false, 1 << 20);
+        shared.set(false, false, 1 << 20);
         assert_eq!(after(1), (false, false));
     }
 }

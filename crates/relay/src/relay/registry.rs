@@ -443,6 +443,15 @@ impl ConnectionRegistry {
         }
     }
 
+    /// Closes a connection for `limits.memory`, right after the current poll.
+    pub(super) fn shed(&self, connection: &Connection) {
+        if connection.order_close(CloseReason::SlowConsumer) {
+            self.table.lock().shed.push(connection.waker.key);
+            self.has_shed.store(true, Relaxed);
+            self.buffers.pressure().count_close();
+        }
+    }
+
     /// Returns a connection that was marked for closing to free memory. The event loop polls these first.
     pub(super) fn next_shed(&self) -> Option<u32> {
         if !self.has_shed.load(Relaxed) {

@@ -130,6 +130,13 @@ impl BufferSizing {
         self.is_near
     }
 
+    /// Whether this read shows a slow receiver that holds much: a small buffer allows no full read. `has_rest`: it has not taken all of it.
+    ///
+    /// Beyond the limit, such a connection is closed at once. A broker can fill the remaining memory during one search for the largest.
+    pub fn is_large_holder(self, read: ForwardedRead, has_rest: bool) -> bool {
+        self.bound == BufferBound::Small && read.is_full && has_rest
+    }
+
     /// Returns to the usual bound.
     pub const fn restore(&mut self) {
         self.bound = BufferBound::Usual;
@@ -221,6 +228,23 @@ mod tests {
                 bound.received(256 * KIB, path([20, 30, 0], 1448), current * KIB) / KIB
             });
             assert_eq!(sizes, [13, usual, 208]);
+        }
+    }
+
+    #[test]
+    fn only_a_slow_receiver_with_a_backlog_on_both_sides_is_closed_without_a_search() {
+        for (reads, is_full, has_rest, expected) in [
+            (2, true, true, true),
+            (2, true, false, false),
+            (2, false, true, false),
+            (40, true, true, false),
+        ] {
+            let mut sizing = BufferSizing::default();
+            let read = ForwardedRead { bytes: 32 * KIB, is_full, second: 0, is_memory_tight: true };
+            for _ in 0..reads {
+                sizing.record(read);
+            }
+            assert_eq!(sizing.is_large_holder(read, has_rest), expected, "{reads} {read:?}");
         }
     }
 }

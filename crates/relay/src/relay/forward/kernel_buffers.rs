@@ -75,6 +75,9 @@ impl KernelBuffers {
             apply(&mut sizing, source, sink, guard);
         }
         self.bound = Some(sizing.bound());
+        if pressure.has_excess() && sizing.is_large_holder(read, sink.unsent() > 0) {
+            guard.context.registry.shed(&guard.connection);
+        }
     }
 
     /// Before a move to another process, which would not know that they are small.
