@@ -16,7 +16,9 @@ async fn a_server_without_edns_is_queried_without_it() {
         server.set_edns(edns);
         server.set_a(NAME, vec![ONE], 0);
         server.set_aaaa(NAME, vec![SIX], 0);
-        let settings = if edns == Edns::Silent { settings } else { patient };
+        // The resolver drops a response without the question, so these two end by its timeout.
+        let times_out = matches!(edns, Edns::Silent | Edns::BareFormErr);
+        let settings = if times_out { settings } else { patient };
         let dns = Resolver::new(&settings(vec![server.addr()]));
         let found = dns.lookup_addrs(NAME, 1).await;
         assert_eq!(found.unwrap(), addrs(&["10.0.0.1:1", "[fd00::6]:1"]), "{edns:?}");
