@@ -150,7 +150,7 @@ async def test_a_forbidden_topic_is_reported_and_keeps_clients_away_only_if_the_
     tier = await bed.tier(config(A, B, C))
     for member in tier:
         problem = await until_problem(member, "routing_probe_refused")
-        await until_up(member, len([count for count in expected if count]))
+        await eventually(member.endpoints, lambda views: [view["state"] == "up" for view in views] == [count > 0 for count in expected])
     assert problem["level"] == "warn" and f"publish and subscribe to {PROBE_TOPIC}/#" in problem["advice"]
     async with subscribers(tier) as devices:
         await devices.join(sum(expected))
