@@ -25,6 +25,8 @@ endpoints = ["127.0.0.21:1883", "127.0.0.22:1883"]
 """
 # The defaults of `on_down_grace` and `drain.rate`.
 GRACE_S, RATE = 10, 500
+# The brake of docs/operations.md closes so many clients first, and waits so long for them. Those of a crowd never come back.
+FIRST_CLIENTS, BRAKE_S = 3, 3
 
 SHORT_GRACE_S = 1
 BRISK = DEFAULTS + f'on_down = "close"\non_down_grace = "{SHORT_GRACE_S}s"\nhealth = {{ interval = "500ms" }}\n'
@@ -135,5 +137,6 @@ async def test_the_idle_clients_of_a_vanished_host_are_closed_after_one_grace_an
     assert await lb.metric("connections_closed_total", reason="endpoint_down") == count
     assert crowd.lost_at[0] - vanished_at >= GRACE_S
     assert first_s <= GRACE_S + 1.5
-    assert last_s - first_s <= 1.1 * count / RATE + 0.5
+    assert times_s[FIRST_CLIENTS] - first_s == pytest.approx(BRAKE_S, abs=0.5)
+    assert last_s - times_s[FIRST_CLIENTS] <= 1.1 * count / RATE + 0.5
     assert most <= 1.25 * RATE
