@@ -202,7 +202,7 @@ async def flood(world: World) -> bool:
     await crowd.leave()
     own, other = (1000 * statistics.quantiles(samples, n=100)[-1] for samples in echoes_s.values())
     limited = await tier.instances[0].metric("name_queries_total", result="limited")
-    doubts = sum(len(re.findall("member (?:lost|answers again)", tier.log(index).read_text())) for index in tier.running)
+    doubts = sum(len(re.findall("instance (?:lost|answers again)", tier.log(index).read_text())) for index in tier.running)
     text = (
         f"limit on, 30 s: {limited} replies truncated, {lost} lost, {doubts} members lost or in doubt; "
         f"p99 of messages {own:.2f} ms, beside NSD {other:.2f} ms, ratio {own / other:.2f}"
