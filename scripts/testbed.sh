@@ -174,13 +174,6 @@ command_guide() {
     launch guide "$@"
 }
 
-# Measures what held wills cost other clients, against as many idle connections.
-#
-#   testbed.sh held-wills [--wills N] [--rounds N] [--control]
-command_held-wills() {
-    launch held_wills "$@"
-}
-
 # Sends the same clients to generated configurations in HAProxy and NGINX, and to tidegate after `tidegate import`.
 #
 #   testbed.sh imports [SEED | FIRST-LAST]... [--only haproxy | nginx | emqx] [--jobs N] [--print]
@@ -239,15 +232,6 @@ command_large() {
     KERNEL=${KERNEL:-$TIDEGATE_TOOLS/vmlinuz} launch large "$@"
 }
 
-# Runs `tidegate level` on brokers at 150/150/0, again and again.
-#
-#   testbed.sh level [RUNS] [--jobs N]
-#
-# Exits with 0 if all runs end within 5 %, with 1 if one does not, and with 2 if a run has no result.
-command_level() {
-    launch level "$@"
-}
-
 # Closes the connections of real client libraries in each planned way, and fails if one does not come back by itself.
 #
 #   testbed.sh libraries [KIND]... [--jobs N]
@@ -291,7 +275,7 @@ command_memory() {
 
 # Tests the tier's own name with Debian's resolvers and real clients.
 #
-#   testbed.sh names [SCENARIO]... [--jobs N]
+#   testbed.sh names [SCENARIO]... [--without SCENARIO] [--jobs N]
 #
 # Exits with 0 if all scenarios pass, with 1 if one does not, and with 2 if one has no result. `--help` lists them.
 command_names() {

@@ -37,10 +37,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/testbed.sh names", description=__doc__)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"default: all of {', '.join(SCENARIOS)}")
     parser.add_argument("--jobs", type=int, default=1, help="runs at a time (default: 1, because flood measures)")
+    parser.add_argument("--without", choices=SCENARIOS, metavar="SCENARIO", help="leave this one out")
     options = parser.parse_args()
     if unknown := set(options.scenarios) - SCENARIOS.keys():
         parser.error(f"no scenario {', '.join(sorted(unknown))}")
-    return run_all(play, options.scenarios or list(SCENARIOS), options.jobs, timeout_s=1800)
+    scenarios = [name for name in options.scenarios or SCENARIOS if name != options.without]
+    return run_all(play, scenarios, options.jobs, timeout_s=1800)
 
 
 if __name__ == "__main__":
