@@ -2,7 +2,7 @@
 # Builds the fuzz targets with the stable toolchain and runs each of them for a while.
 #
 #   scripts/fuzz.sh [seconds] [target...]   default: 60 seconds for each target
-#   scripts/fuzz.sh --check                 only runs clippy on them
+#   scripts/fuzz.sh --check                 runs clippy on them, and plays each seed once, in a build without optimisations
 #
 # cargo-fuzz needs a nightly compiler for its sanitizers. The decoders are safe code, so the fuzzer only needs coverage,
 # which the stable compiler supports. libFuzzer itself needs a C++ compiler.
@@ -10,13 +10,27 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all="client_certificate client_hello connect dns_query first_reply import packet_guard pem proxy_header tls websocket"
+all=$(basename --suffix .rs fuzz/targets/* | xargs)
+
+command -v c++ >/dev/null || { echo "fuzz.sh: no C++ compiler (Debian: apt-get install g++)" >&2; exit 1; }
+
+check() {
+    # In the workspace's folder, they reuse some of its libraries.
+    local folder=${CARGO_TARGET_DIR:-target} target inputs output
+    local options=(--locked --manifest-path fuzz/Cargo.toml --all-features --target-dir "$folder")
+    cargo clippy "${options[@]}" -- -D warnings
+    cargo build "${options[@]}"
+    for target in $all; do
+        inputs=("fuzz/seeds/$target"/*)
+        # With files instead of a folder, libFuzzer runs each and generates nothing.
+        output=$("$folder/debug/$target" -timeout=300 "${inputs[@]}" 2>&1) || { printf '%s\n' "$output" >&2 && exit 1; }
+        echo "$target: $(grep -c '^Executed ' <<<"$output") seeds played"
+    done
+}
+
 seconds=60
 case "${1-}" in
-    --check)
-        # Nothing is linked, so libFuzzer need not be built.
-        CUSTOM_LIBFUZZER_PATH=$PWD/libfuzzer.a exec cargo clippy --locked --manifest-path fuzz/Cargo.toml --all-features -- -D warnings
-        ;;
+    --check) check; exit ;;
     [0-9]*) seconds=$1; shift ;;
 esac
 # shellcheck disable=SC2086 # a list of words
@@ -28,8 +42,6 @@ for target in "$@"; do
         *) echo "fuzz.sh: no target '$target'; there are: $all" >&2; exit 64 ;;
     esac
 done
-
-command -v c++ >/dev/null || { echo "fuzz.sh: no C++ compiler (Debian: apt-get install g++)" >&2; exit 1; }
 
 # With --target, the flags apply to the targets and their libraries, but not to build scripts and procedural macros.
 host=$(rustc -vV | sed -n 's/^host: //p')
