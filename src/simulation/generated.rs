@@ -5,12 +5,12 @@ use super::devices::{Change, Device, DeviceWill, Feed};
 use super::judge::{Finding, Verdict, judge};
 use super::limits::{Storm, budget, fill_up};
 use super::process::POOL;
+use super::seeds::Seeds;
 use super::threads::{Ms, now_ms, sleep_ms};
 use super::world::{Setup, World, spread};
 use fastrand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::ops::Range;
 use std::sync::Arc;
 
 const SEEDS: u64 = 16;
@@ -273,35 +273,11 @@ async fn compare_balance(world: &Arc<World>, verdict: &mut Verdict) {
     });
 }
 
-/// `TIDEGATE_SIM_SEED` names one seed. Otherwise there are `TIDEGATE_SIM_SEEDS` from `TIDEGATE_SIM_FROM` on.
-pub(super) fn seeds(default: u64) -> Range<u64> {
-    let number = |name| std::env::var(name).ok().map(|value| value.parse().expect(name));
-    if let Some(seed) = number("TIDEGATE_SIM_SEED") {
-        return seed..seed + 1;
-    }
-    let first = number("TIDEGATE_SIM_FROM").unwrap_or(0);
-    first..first + number("TIDEGATE_SIM_SEEDS").unwrap_or(default)
-}
-
-/// Plays on several threads, because the other unit tests would wait for this one.
-pub(super) fn play_all<T: Send>(seeds: &Range<u64>, play: fn(u64) -> T) -> BTreeMap<u64, T> {
-    const THREADS: usize = 4;
-    let play_part = |first: usize| -> Vec<_> {
-        let part = seeds.clone().skip(first).step_by(THREADS);
-        part.map(|seed| (seed, play(seed))).collect()
-    };
-    std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            (0..THREADS).map(|first| scope.spawn(move || play_part(first))).collect();
-        threads.into_iter().flat_map(|thread| thread.join().expect("a seed has failed")).collect()
-    })
-}
-
 #[test]
 fn no_promise_is_broken() {
     let (mut reached, mut failed) = (BTreeMap::<Finding, (usize, usize)>::new(), BTreeSet::new());
-    let seeds = seeds(SEEDS);
-    for (seed, verdict) in play_all(&seeds, |seed| Scenario::generate(seed).play().0) {
+    let seeds = Seeds::of("no_promise", SEEDS);
+    for (seed, verdict) in seeds.play(|seed| Scenario::generate(seed).play().0) {
         for (finding, (count, _)) in &verdict.0 {
             let (seeds, all) = reached.entry(*finding).or_default();
             (*seeds, *all) = (*seeds + 1, *all + count);
@@ -311,8 +287,8 @@ fn no_promise_is_broken() {
             println!("seed {seed}: {scenario:?}\n{}\n", verdict.broken().join("\n"));
         }
     }
-    println!("seeds {seeds:?}: in how many, and how often: {reached:?}");
-    assert!(failed.is_empty(), "these seeds fail: {failed:?}; TIDEGATE_SIM_SEED replays one");
+    println!("seeds {:?}: in how many, and how often: {reached:?}", seeds.range());
+    seeds.assert_no_new_failure(&failed, 0.0);
     let rare = [
         Finding::Released,
         Finding::ReleasedByTopic,
@@ -325,7 +301,7 @@ fn no_promise_is_broken() {
         Finding::FloorCompared,
         Finding::BudgetKept,
     ];
-    for state in rare.iter().filter(|_| seeds.end - seeds.start >= SEEDS) {
+    for state in rare.iter().filter(|_| seeds.range().count() as u64 >= SEEDS) {
         assert!(reached.contains_key(state), "no seed has reached {state:?}");
     }
 }
@@ -333,7 +309,7 @@ fn no_promise_is_broken() {
 #[test]
 fn a_seed_replays_exactly() {
     let hash = |seed| Scenario::generate(seed).play().1;
-    let seeds = seeds(SEEDS);
+    let seeds = Seeds::of("no_promise", SEEDS).range();
     for seed in seeds.clone().take(2.max(seeds.count() / 20)) {
         assert_eq!(hash(seed), hash(seed), "seed {seed}");
     }

@@ -95,7 +95,7 @@ fn three_members_keep_their_budget_in_every_second_while_clients_move() {
 }
 
 #[test]
-#[ignore = "scripts/sim.sh"]
+#[ignore = "long: the release gate runs it"]
 fn fifty_members_keep_their_budget_in_every_second() {
     Setup { pool_settings: budget(1000, 5000), ..Setup::new(1, 50, 3) }.run(|world| async move {
         assert!(world.wait_until(5000, || world.is_whole()).await);

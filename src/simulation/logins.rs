@@ -51,8 +51,19 @@ impl Conduct {
     pub(super) fn is_healthy(&self, connections: usize) -> bool {
         let is_full = self.limit.is_some_and(|(max, _)| connections >= max);
         let refuses_all = self.refuses_devices.is_some_and(|(percent, _)| percent == 100);
-        !self.during.contains(&now_ms())
-            || !(self.hangs || is_full || refuses_all || self.login > 0 || self.queue.is_some())
+        !self.during.contains(&now_ms()) || !(is_full || refuses_all || self.is_slow())
+    }
+
+    /// Whether good clients have to wait while it lasts.
+    pub(super) const fn is_slow(&self) -> bool {
+        self.hangs || self.login > 0 || self.queue.is_some()
+    }
+
+    /// Whether it now refuses some clients, or all.
+    pub(super) fn refuses(&self, connections: usize) -> bool {
+        let is_full = self.limit.is_some_and(|(max, _)| connections >= max);
+        self.during.contains(&now_ms())
+            && (is_full || self.refuses_devices.is_some() || self.refuses_by_chance.is_some())
     }
 }
 

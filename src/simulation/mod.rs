@@ -5,10 +5,10 @@
 //!
 //! Reading order: `threads` (time and its cost), `network`, `devices`, `brokers`, `logins`, `incidents` and `subscribers` (the
 //! surroundings), `worker` and `process` (an
-//! instance), `plain` (the reference), `world` (what a test can do), `judge` (what was promised). Then the tests: `generated`, `floor`,
+//! instance), `plain` (the reference), `world` (what a test can do), `judge` (what was promised), `seeds`. Then the tests: `generated`, `floor`,
 //! `admission`, `holds`, `jobs`, `limits`, `scale`, `splits`.
 //!
-//! `TIDEGATE_SIM_SEED=17 cargo test --lib simulation::generated` replays one seed. `scripts/sim.sh` runs everything in full size.
+//! `scripts/sim.sh` runs them, and `TIDEGATE_SIM_SEED=17 scripts/sim.sh 1 no_promise` replays one seed.
 
 mod admission;
 mod brokers;
@@ -25,6 +25,7 @@ mod network;
 mod plain;
 mod process;
 mod scale;
+mod seeds;
 mod splits;
 mod subscribers;
 mod threads;

@@ -2,9 +2,9 @@
 
 use super::brokers::{BrokerSide, Link, LinkEnd};
 use super::logins::Answer;
-use super::threads::sleep_ms;
+use super::threads::{now_ms, sleep_ms};
 use super::worker::POLL_INTERVAL;
-use super::world::{ClientSide, World};
+use super::world::{Balancer, ClientSide, World};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,9 +34,10 @@ impl PlainProxy {
     }
 
     pub(super) async fn serve(self: Arc<Self>, world: Arc<World>, mut client: ClientSide) {
-        let broker = self.pick();
+        let broker = self.pick(world.setup.balancer);
+        let link = Link { began_at: now_ms(), ..Link::new(client.device, broker, self.number, 0) };
         sleep_ms(1).await;
-        let mut login = world.send_connect(Link::new(client.device, broker, self.number, 0));
+        let mut login = world.send_connect(link);
         let answer = tokio::select! {
             biased;
             answer = login.answer() => answer,
@@ -54,10 +55,13 @@ impl PlainProxy {
         }
     }
 
-    fn pick(&self) -> usize {
+    fn pick(&self, balancer: Balancer) -> usize {
         let Connections { counts, last, .. } = &mut *self.connections.lock();
         let in_turn = (1..=counts.len()).map(|step| (*last + step) % counts.len());
         *last = in_turn.min_by_key(|broker| counts[*broker]).unwrap();
+        if matches!(balancer, Balancer::Skewed(percent) if fastrand::u8(..100) < percent) {
+            *last = 0;
+        }
         counts[*last] += 1;
         *last
     }

@@ -137,32 +137,32 @@ fn play_all_events(clients: u32, instances: usize) {
 }
 
 #[test]
-#[ignore = "scripts/sim.sh"]
+#[ignore = "long: the release gate runs it"]
 fn hundred_thousand_on_4() {
     play_all_events(100_000, 4);
 }
 
 #[test]
-#[ignore = "scripts/sim.sh"]
+#[ignore = "long: the release gate runs it"]
 fn hundred_thousand_on_20() {
     play_all_events(100_000, 20);
 }
 
 #[test]
-#[ignore = "scripts/sim.sh"]
+#[ignore = "long: the release gate runs it"]
 fn million_on_4() {
     play_all_events(1_000_000, 4);
 }
 
 #[test]
-#[ignore = "scripts/sim.sh"]
+#[ignore = "long: the release gate runs it"]
 fn million_on_20() {
     play_all_events(1_000_000, 20);
 }
 
 /// Twelve instances that have a twenty-fifth of a core each. All clients have wills.
 #[test]
-#[ignore = "scripts/sim.sh"]
+#[ignore = "long: the release gate runs it"]
 fn starved_tier() {
     Setup { slowness: 25.0, workers: 1, ..Setup::new(1, 12, BROKERS) }.run(|world| async move {
         let device = |id| (Device { absence: Some((1000, 2000)), ..Device::with_will(id) }, None);

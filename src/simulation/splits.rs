@@ -6,9 +6,9 @@
 
 use super::brokers::{Brokers, Link, LinkEnd, broker_at, endpoint};
 use super::devices::Device;
-use super::generated::{play_all, seeds};
 use super::incidents::{Delivery, EVACUATION_WAIT, Incident, RESTART_TIME, Split};
 use super::logins::{Conduct, Refusal};
+use super::seeds::Seeds;
 use super::threads::{Ms, now_ms, sleep_ms};
 use super::world::{Setup, World};
 use fastrand::Rng;
@@ -418,12 +418,12 @@ impl Comparison {
 
 #[test]
 fn no_incident_is_worse_with_the_probe_and_its_keys() {
-    let seeds = seeds(SEEDS);
-    let results = play_all(&seeds, |seed| Comparison::of(&Scenario::generate(seed)));
+    let seeds = Seeds::of("no_incident", SEEDS);
+    let results = seeds.play(|seed| Comparison::of(&Scenario::generate(seed)));
     let mut verdicts = BTreeMap::<_, usize>::new();
     let mut sums = BTreeMap::<_, [Harm; 2]>::new();
     let mut early = BTreeMap::<_, usize>::new();
-    let mut failed = Vec::new();
+    let mut failed = BTreeSet::new();
     for (seed, Comparison { verdict, with, without }) in &results {
         let scenario = Scenario::generate(*seed);
         let harms = [with, without].map(|outcome| outcome.harm(&BTreeSet::new()));
@@ -445,14 +445,14 @@ fn no_incident_is_worse_with_the_probe_and_its_keys() {
                 "seed {seed}: {scenario:?}\nwith and without: {harms:.0?}, {} closed\n",
                 with.closed
             );
-            failed.push(seed);
+            failed.insert(*seed);
         }
     }
-    println!("seeds {seeds:?}: {verdicts:?}\nwith and without: {sums:#.0?}");
+    println!("seeds {:?}: {verdicts:?}\nwith and without: {sums:#.0?}", seeds.range());
     println!(
         "seeds by the clients that each instance has closed in an undeclared split: {early:?}"
     );
-    assert!(failed.is_empty(), "these seeds fail: {failed:?}; TIDEGATE_SIM_SEED replays one");
+    seeds.assert_no_new_failure(&failed, 0.0);
 }
 
 fn silent_split(lasts: Ms, declared_after: Option<Ms>) -> Incident {

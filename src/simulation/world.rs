@@ -1,6 +1,6 @@
 //! A tier with its brokers and devices, and what a test can do to it.
 
-use super::brokers::{Brokers, FEED_INTERVAL, Link, endpoint};
+use super::brokers::{Brokers, FEED_INTERVAL, Link, LinkEnd, endpoint};
 use super::devices::Device;
 use super::logins::Login;
 use super::network::Network;
@@ -39,8 +39,16 @@ pub(super) struct Setup {
     pub(super) handshake: Ms,
     /// A device that got no broker tries again after this time.
     pub(super) back_off: Range<Ms>,
-    /// The instances are plain proxies.
-    pub(super) is_plain: bool,
+    pub(super) balancer: Balancer,
+}
+
+/// What the instances are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Balancer {
+    Tier,
+    Plain,
+    /// Plain proxies with a planted fault, for tests of a judge: this percentage of the clients goes to the first broker.
+    Skewed(u8),
 }
 
 impl Setup {
@@ -60,7 +68,7 @@ impl Setup {
             broker_latency: 2,
             handshake: 0,
             back_off: 500..1500,
-            is_plain: false,
+            balancer: Balancer::Tier,
         }
     }
 
@@ -72,11 +80,11 @@ impl Setup {
         Scheduler::simulate(self.seed, |outside| async move {
             let world = World::new(self, outside);
             for instance in 0..world.setup.instances {
-                if world.setup.is_plain {
+                if world.setup.balancer == Balancer::Tier {
+                    world.start(instance).await;
+                } else {
                     let proxy = PlainProxy::start(&world, instance);
                     world.proxies.lock().push(proxy);
-                } else {
-                    world.start(instance).await;
                 }
             }
             sleep_ms(1000).await;
@@ -86,8 +94,7 @@ impl Setup {
                 .iter()
                 .filter_map(|entry| entry.running.as_ref())
                 .for_each(|process| process.kill());
-            let proxies = std::mem::take(&mut *world.proxies.lock());
-            for proxy in proxies {
+            for proxy in &*world.proxies.lock() {
                 proxy.stop();
             }
             result
@@ -249,12 +256,27 @@ impl World {
         self.connect(device, Some(instance));
     }
 
+    /// One of the devices that have been connected for a second disconnects for good.
+    pub(super) fn let_one_leave(&self) {
+        let mut brokers = self.brokers.lock();
+        let links = brokers.links.iter().enumerate();
+        let settled =
+            links.filter(|(_, link)| link.end.is_none() && link.accepted_at + 1000 <= now_ms());
+        let settled: Vec<_> = settled.map(|(number, link)| (number, link.device)).collect();
+        if let Some((number, device)) = fastrand::choice(settled) {
+            brokers.devices[device].absence = None;
+            brokers.end_by_broker(number, LinkEnd::InOrder);
+        }
+    }
+
     /// As with DNS round-robin, where a client that is refused tries the next address.
     fn connect(self: &Arc<Self>, device: usize, instance: Option<usize>) {
         let client = ClientSide { world: Arc::clone(self), device, stage: ClientStage::Waiting };
         self.attempts.fetch_add(1, Relaxed);
-        if let Some(proxy) = fastrand::choice(&*self.proxies.lock()) {
-            return self.outside.spawn(Arc::clone(proxy).serve(Arc::clone(self), client));
+        if self.setup.balancer != Balancer::Tier {
+            let number = instance.unwrap_or_else(|| fastrand::usize(..self.setup.instances));
+            let proxy = Arc::clone(&self.proxies.lock()[number]);
+            return self.outside.spawn(proxy.serve(Arc::clone(self), client));
         }
         let mut accepting = self.running(instance);
         accepting.retain(|process| process.accepts());
