@@ -1,0 +1,36 @@
+# The release gate, and the fuzzers. Fresh seeds and new advisories find faults without a new commit.
+name: weekly
+
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    # .github/actions/prepare has the reasons.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --cgroupns=host --volume /var/lib/docker
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The tests build earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+      - run: ./scripts/test.sh --release
+      - run: ./scripts/fuzz.sh 60
+        if: ${{ !cancelled() }}
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: release-gate
+          path: |
+            target/release-gate
+            fuzz/artifacts
