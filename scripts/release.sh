@@ -6,6 +6,7 @@
 # --arm64 builds for that on another host, without the image. Rust needs the target aarch64-unknown-linux-gnu for it.
 # The build is profile-guided where the toolchain can do that, and then has to pass the untimed acceptance tests. With --guided, the script
 # fails where it cannot. --unguided takes a third of the time.
+# The first and the last line say whether the release gate, scripts/test.sh --release, has passed on this commit.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib/common.sh
@@ -25,10 +26,12 @@ while [ $# -gt 0 ]; do
     --unguided) guidance=off && shift ;;
     --binary) binary=$2 && shift 2 ;;
     --out) out=$2 && shift 2 ;;
-    *) sed -n 2,8p "$0" >&2 && exit 64 ;;
+    *) sed -n 2,9p "$0" >&2 && exit 64 ;;
     esac
 done
 need python3=python3 dpkg-deb=dpkg objdump=binutils
+gate=$(./scripts/test.sh --release --status | tail -n 1) || true
+printf '%s\n' "$gate" >&2
 choose_architecture
 # A folder has the files of one architecture.
 out=${out:-${CARGO_TARGET_DIR:-target}/release-files${rust_target:+-$architecture}}
@@ -82,5 +85,6 @@ cd "$out"
 sha256sum -- tidegate[-_]"$version"* >SHA256SUMS
 printf '%s:\n' "$out"
 wc -c -- tidegate[-_]"$version"* SHA256SUMS
-# Again, because the first message is far above.
+# Again, because the first messages are far above.
 [ -z "$obstacle" ] || printf 'the binary is not profile-guided, so it needs more CPU time than a guided one: %s\n' "$obstacle" >&2
+printf '%s\n' "$gate" >&2

@@ -1,28 +1,49 @@
 #!/usr/bin/env bash
-# Runs the simulations in full size, with optimisations, and prints their results: ./scripts/sim.sh [SEEDS [FILTER]]
+# Runs both simulations, with optimisations: ./scripts/sim.sh [SEEDS | --fixed | --build] [FILTER]
 #
-# SEEDS: random runs (default 5000; `cargo test` runs far fewer). FILTER: a part of a test's name.
+# SEEDS    plays so many fresh seeds (default 5000) and the tests in full size, and prints their figures. TIDEGATE_SIM_FROM names the first
+#          seed, and TIDEGATE_SIM_SEED a single one.
+# --fixed  plays what the commit gate does: the first seeds, and those in src/simulation/known_failures.txt
+# --build  only builds them
+# FILTER   a part of a test's name
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-export TIDEGATE_SIM_SEEDS=${1:-5000} TIDEGATE_SIM_FULL=1
-# Debug assertions stay on, because they check the invariants.
-export CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true
-filter=${2:-}
+test=(cargo test --locked --profile sim --no-default-features --features simulation --package tidegate)
+# The pure rules, and whole instances. Both name the main package, so that they share their libraries.
+rules=("${test[@]}" --package tidegate-tier --test sim)
+instances=("${test[@]}" --lib)
+filter=${2-}
 
-# The pure rules.
-rules=(cargo test --locked --release --package tidegate-tier --test sim -- "$filter")
-"${rules[@]}" --include-ignored --nocapture
+case ${1-} in
+--build) "${rules[@]}" --no-run && exec "${instances[@]}" --no-run || exit ;;
+--fixed)
+    unset "${!TIDEGATE_SIM_@}"
+    options=(--quiet)
+    ;;
+0* | *[!0-9]*) sed -n '2,/^set /s/^# \?//p' scripts/sim.sh >&2 && exit 64 ;;
+*)
+    export TIDEGATE_SIM_SEEDS=${1:-5000} TIDEGATE_SIM_FULL=1 TIDEGATE_SIM_FROM=${TIDEGATE_SIM_FROM:-$(date +%s)000}
+    [ -n "${TIDEGATE_SIM_SEED-}" ] || printf 'TIDEGATE_SIM_FROM=%s\n' "$TIDEGATE_SIM_FROM"
+    options=(--include-ignored --nocapture --test-threads 1)
+    ;;
+esac
 
-# Whole instances. Their build takes minutes, so it is left out if the filter names none of their tests.
-names=$(grep -r -A2 '^#\[test\]' src/simulation | sed -nE 's|^src/simulation/(\w+)\.rs-fn (\w+).*|simulation::\1::\2|p')
-if [[ $names != *"$filter"* ]]; then
-    [[ $("${rules[@]}" --list) != *': test'* ]] || exit 0
-    printf 'no test has "%s" in its name\n' "$filter" >&2
-    exit 1
-fi
-instances=(cargo test --locked --release --no-default-features --lib --)
-mapfile -t tests < <("${instances[@]}" --list simulation:: | sed -n 's/: test$//p' | grep -F -- "$filter")
-((${#tests[@]})) || { printf 'no test of whole instances has run\n' >&2 && exit 1; }
-# Seeds that no change was tuned on.
-TIDEGATE_SIM_FROM=${TIDEGATE_SIM_FROM:-$(date +%s)000} exec "${instances[@]}" --exact --include-ignored --nocapture --test-threads 1 "${tests[@]}"
+status=0
+count=0
+# play PREFIX COMMAND...: runs the tests that have the prefix and the filter in their names.
+play() {
+    local list tests
+    list=$("${@:2}" -- --list "$1")
+    [[ $list == *': test'* ]] || { printf 'no simulation is in: %s\n' "${*:2}" >&2 && exit 1; }
+    mapfile -t tests < <(sed -n 's/: test$//p' <<<"$list" | grep -F -- "$filter")
+    count=$((count + ${#tests[@]}))
+    [ "${#tests[@]}" -eq 0 ] || "${@:2}" -- --exact "${options[@]}" "${tests[@]}" || status=1
+}
+
+play "" "${rules[@]}"
+# The build of whole instances takes minutes, so it is left out if the filter names none of their tests.
+names=$(grep -r -A2 '^#\[test\]' src/simulation | sed -nE 's|/mod\.rs|.rs|; s|/|::|g; s|^src::(.*)\.rs-fn (\w+).*|\1::\2|p')
+if [[ $names == *"$filter"* ]]; then play simulation:: "${instances[@]}"; fi
+[ "$count" -gt 0 ] || { printf 'no test has "%s" in its name\n' "$filter" >&2 && exit 1; }
+exit "$status"

@@ -12,6 +12,7 @@ pub mod app;
 pub mod cli;
 // Several instances in one process, on a virtual clock.
 #[cfg(test)]
+#[cfg(feature = "simulation")]
 mod simulation;
 // Reloads, upgrades and the end of the process.
 pub mod process;

@@ -19,7 +19,8 @@ for argument in "$@"; do
 done
 # shellcheck disable=SC2046 # One word per job.
 trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$folder"' EXIT
-./scripts/release.sh --out "$files" "$@" >"$folder/log" || { cat "$folder/log" && exit 1; }
+./scripts/release.sh --out "$files" "$@" >"$folder/log" 2>"$folder/errors" || { cat "$folder"/{log,errors} && exit 1; }
+tail -n 1 "$folder/errors" | grep --quiet "^the release gate has" || { printf 'release.sh does not report the release gate\n' >&2 && exit 1; }
 (cd "$files" && sha256sum --check --quiet SHA256SUMS)
 tar --extract --gzip --to-stdout --file "$files"/tidegate-*.tgz tidegate/files/rules.yml | cmp - deploy/prometheus/rules.yml
 mkdir "$folder/there"

@@ -1,4 +1,4 @@
-"""The main job, for the first gate: three instances with TLS in front of three mosquitto. Each step waits for a condition."""
+"""The main job, for the quick gate: three instances with TLS in front of three mosquitto. Each step waits for a condition."""
 
 import itertools
 import signal

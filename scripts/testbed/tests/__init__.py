@@ -1,1 +1,1 @@
-"""Tests of the parts that need no process. scripts/test.sh runs them."""
+"""Tests of the parts that need no broker or balancer. scripts/test.sh runs them."""

@@ -197,9 +197,7 @@ fn random_faults_break_no_invariant() {
             Err(cause) => {
                 println!("{log}");
                 println!("seed {seed} failed; replay it with:");
-                println!(
-                    "TIDEGATE_SIM_SEED={seed} cargo test -p tidegate-tier --test sim random_faults"
-                );
+                println!("TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 random_faults");
                 resume_unwind(cause);
             }
         }

@@ -9,9 +9,7 @@
 //! has a model of its own, with resolvers, and so has `hellos`, the storm of impatient TLS clients. `routing` has generated
 //! splits of the brokers' cluster, and `keepalive` the probes of a quiet fleet.
 //!
-//! `TIDEGATE_SIM_SEED=17 cargo test -p tidegate-tier --test sim fuzz` replays one seed; `TIDEGATE_SIM_SEEDS=5000` runs more seeds, and
-//! `TIDEGATE_SIM_FROM=100000` other ones.
-//! `scripts/sim.sh` runs everything in full size and prints the figures.
+//! `TIDEGATE_SIM_SEED=17 scripts/sim.sh 1 fuzz` replays one seed. `scripts/sim.sh 5000` runs everything in full size, on fresh seeds.
 
 mod bans;
 mod clients;

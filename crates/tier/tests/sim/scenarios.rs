@@ -138,7 +138,6 @@ fn rounds(order: ConnectOrder, apart: Duration) -> (u32, u32) {
 }
 
 #[test]
-#[ignore = "long: the second gate runs it"]
 fn thirty_connections_are_ten_each_whatever_was_before_them() {
     for order in [ConnectOrder::InTurn, ConnectOrder::InBlocks, ConnectOrder::Shuffled] {
         for apart_us in [0, 30, 100, 300, 1000, 2000, 3000, 5000, 10_000, 100_000] {
@@ -353,7 +352,6 @@ fn killed_after_churn(setup: Setup) -> (u32, u32) {
 }
 
 #[test]
-#[ignore = "long: the second gate runs it"]
 fn clients_that_are_back_before_their_instance_is_lost_fill_its_gaps() {
     for instances in [2, 3, 5] {
         let setup = |seed| Setup { reconnect_ms: 200..1000, ..Setup::new(instances, 3, seed) };
@@ -494,7 +492,6 @@ fn the_join_rate_gives_way_before_a_client_waits_longer_than_a_second() {
 }
 
 #[test]
-#[ignore = "long: the second gate runs it"]
 fn an_endpoint_that_hangs_gets_an_eighth_of_its_share_after_five_seconds_and_none_is_moved() {
     let mut world = World::new(Setup::new(5, 10, 9));
     world.ramp(5000, Duration::from_secs(10));
@@ -516,7 +513,6 @@ fn an_endpoint_that_hangs_gets_an_eighth_of_its_share_after_five_seconds_and_non
 }
 
 #[test]
-#[ignore = "long: the second gate runs it"]
 fn fifty_members_find_each_other_and_send_little() {
     let mut world = World::new(Setup::new(50, 100, 11));
     let counted = |world: &World| {

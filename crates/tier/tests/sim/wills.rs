@@ -80,7 +80,6 @@ fn all_fifty_members_know_the_holder_of_a_will_before_the_client_is_back() {
 }
 
 #[test]
-#[ignore = "long: the second gate runs it"]
 fn a_dead_or_partitioned_holder_is_informed_and_not_waited_for() {
     let mut world = World::new(Setup::new(50, 3, 32));
     world.run_for(2 * SECOND);

@@ -107,7 +107,6 @@ fn clients_of_all_zones_stay_in_theirs() {
 }
 
 #[test]
-#[ignore = "long: the second gate runs it"]
 fn clients_of_a_single_zone_use_the_endpoints_of_all() {
     for per_second in [500, 10_000] {
         for zone in [0, 1] {
@@ -125,7 +124,6 @@ fn clients_of_a_single_zone_use_the_endpoints_of_all() {
 }
 
 #[test]
-#[ignore = "long: the second gate runs it"]
 fn the_endpoints_of_a_zone_die_and_come_back() {
     let mut world = tier(3);
     world.ramp(3000, Duration::from_secs(3));
@@ -142,7 +140,6 @@ fn the_endpoints_of_a_zone_die_and_come_back() {
 }
 
 #[test]
-#[ignore = "long: the second gate runs it"]
 fn instances_without_a_zone_keep_the_tier_level() {
     for members in [5, 8] {
         let mut setup = Setup::new(15, 10, 4).with_zones(3);
@@ -155,7 +152,6 @@ fn instances_without_a_zone_keep_the_tier_level() {
 }
 
 #[test]
-#[ignore = "long: the second gate runs it"]
 fn the_death_of_instances_keeps_the_bound() {
     let mut world = tier(5);
     world.ramp(3000, Duration::from_secs(3));

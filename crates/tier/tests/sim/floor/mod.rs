@@ -18,8 +18,7 @@ use std::time::Duration;
 use tidegate_tier::balance::Eligibility;
 use tidegate_tier::balance::level::{EndpointLoad, excess, own_part};
 
-/// The second gate plays 80.
-const SEEDS: u64 = 20;
+const SEEDS: u64 = 80;
 
 /// With late news, no rule holds the bound for every seed: see docs/contributors/testing.md. One of so many may miss it.
 const SEEDS_PER_LATE_MISS: u64 = 400;
@@ -314,7 +313,7 @@ fn explain(failed: &[u64], misses: fn(&Outcome) -> bool) -> String {
     let small = Scenario::generate(failed[0]).shrink(|scenario| first_miss(scenario).is_some());
     format!(
         "{} seeds fail: {:?}\nThe first one, made smaller:\n{small}{}\
-         Replay it: TIDEGATE_SIM_SEED={} cargo test -p tidegate-tier --test sim floor",
+         Replay it: TIDEGATE_SIM_SEED={} scripts/sim.sh 1 floor",
         failed.len(),
         &failed[..failed.len().min(20)],
         first_miss(&small).expect("it still fails"),

@@ -385,7 +385,7 @@ fn the_name_is_no_worse_than_static_records() {
     }
     assert!(
         faults.is_empty(),
-        "{} seeds are worse. Replay one: TIDEGATE_SIM_SEED=N cargo test -p tidegate-tier --test sim name::floor",
+        "{} seeds are worse. Replay one: TIDEGATE_SIM_SEED=N scripts/sim.sh 1 name::floor",
         faults.len()
     );
 }

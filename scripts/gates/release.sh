@@ -1,0 +1,225 @@
+# shellcheck shell=bash disable=SC2154 # scripts/test.sh and its other files set the variables.
+# The sections of the release gate. plan.py has their order. Sourced by scripts/test.sh.
+#
+# Each section is one row of the gate's table. It has one test, or uses `each`, so that a failure hides no other one.
+
+# The release before the last one, which is the default of scripts/package/build-released.sh.
+OLDER_RELEASE=252ed7ba
+
+# The gate keeps its own when it is resumed.
+SEED=${SEED:-$(date +%s)000}
+
+# fresh COUNT: prints a range of seeds that nothing was tuned on.
+fresh() { printf '%s-%s\n' "$SEED" "$((SEED + $1 - 1))"; }
+
+# each COMMAND ARGUMENT...: runs the command once for each argument, and fails at the end if one run has failed.
+each() {
+    local argument failed=()
+    for argument in "${@:2}"; do
+        # In a condition, the command's own failures would not end it.
+        set +e
+        (set -e && "$1" "$argument")
+        # shellcheck disable=SC2181 # See above.
+        [ $? -eq 0 ] || failed+=("$argument")
+        set -e
+    done
+    [ "${#failed[@]}" -eq 0 ] || { printf 'FAILED: %s\n' "${failed[@]}" && return 1; }
+}
+
+# in_real_time COMMAND...: runs the command. If that fails, a control prints whether the machine is fit for such a test.
+in_real_time() {
+    "$@" || { ./scripts/testbed.sh busy; return 1; }
+}
+
+# testbed COMMAND [ARGUMENT]...: runs it in real time with the binary that ships. Its neighbours have the same ports, so it needs a namespace.
+testbed() {
+    has_namespaces || { skip "testbed.sh $1" "no right to a network namespace" && return; }
+    optimised_loadgen
+    binaries
+    in_real_time ./scripts/testbed.sh "$@"
+}
+
+optimised_loadgen() {
+    [ -z "${LOADGEN-}" ] || return 0
+    debug_loadgen
+    cargo build "${BUILD[@]}" --features simulation --profile sim --example loadgen
+    export LOADGEN=${debug%/*}/sim/examples/loadgen
+}
+
+# requires WHAT COMMAND...: succeeds if the command does. Otherwise the section is skipped.
+requires() {
+    "${@:2}" >/dev/null 2>&1 || { skip "$section_name" "it needs $1" && return 1; }
+}
+
+# The builds. They come first, because a compiler would disturb the tests in real time.
+
+run_shipped() { build_shipped; }
+
+run_helpers() {
+    run_tools
+    run_build
+    optimised_loadgen
+    ./scripts/sim.sh --build
+    last_release
+    # The tests on Kubernetes upgrade from the first chart.
+    each ./scripts/package/build-released.sh "$OLDER_RELEASE" c892cfc
+}
+
+# The sections that only compute.
+
+run_seeds() { TIDEGATE_SIM_FROM=$SEED ./scripts/sim.sh 100; }
+
+# Some seeds are known to fail here, so it takes many to see their share grow.
+run_conduct() { TIDEGATE_SIM_FROM=$SEED ./scripts/sim.sh 1000 no_conduct; }
+
+run_properties() {
+    PROPTEST_RNG_SEED=$SEED cargo test "${BUILD[@]}" --workspace --lib --test closed --quiet --no-fail-fast
+}
+
+# With the compiler that Cargo.toml names as the oldest. It has a folder of its own, and the user's toolchain stays as it is.
+run_oldest() {
+    local version programs
+    version=$(sed -n '/^rust-version = /{s/[^0-9.]//gp;q}' Cargo.toml)
+    programs=$TIDEGATE_TOOLS/rust-$version/bin
+    requires micromamba command -v micromamba || return 0
+    need_conda_environment "rust-$version" "rust=$version"
+    "$programs/rustc" --version
+    RUSTC=$programs/rustc RUSTFLAGS=-Clinker=cc CARGO_INCREMENTAL=0 "$programs/cargo" check --locked --target-dir "${debug%/*}/oldest" \
+        --workspace --all-targets --features simulation
+}
+
+run_advisories() {
+    requires "cargo-deny or micromamba" need_conda cargo-deny=cargo-deny || return 0
+    requires "the advisory database, from the internet" cargo deny --locked fetch db || return 0
+    cargo deny --locked check advisories
+}
+
+# The guest has a clock of its own.
+large() {
+    requires "an x86-64 host" test "$(uname -m)" = x86_64 || return 0
+    optimised_loadgen
+    binaries
+    ./scripts/testbed.sh large "$1"
+}
+
+run_large() { large day; }
+
+run_firmware() { large firmware; }
+
+# The sections in real time that mostly wait.
+
+kubernetes() {
+    [ -e /sys/fs/cgroup/cpuset/cpuset.cpus ] || { skip_unavoidably "$section_name" "it needs cgroup v1" && return; }
+    requires root test "$EUID" = 0 && requires micromamba command -v micromamba && engine_for "$section_name" || return 0
+    testbed kubernetes "$@"
+}
+
+run_kubernetes() { kubernetes -k "not on_ipv6"; }
+
+run_kubernetes-ipv6() { kubernetes --ipv6; }
+
+names() {
+    requires root unshare --mount true || return 0
+    testbed names "$@"
+}
+
+run_names() { names --without flood --jobs 3; }
+
+run_soak() { testbed soak 300 --seed "$SEED"; }
+
+run_healthy() { testbed problems healthy 300; }
+
+run_everyday() { testbed problems everyday 300; }
+
+run_incidents() { testbed problems incidents; }
+
+run_libraries() {
+    requires Node.js command -v node || return 0
+    testbed libraries
+}
+
+run_split() {
+    requires micromamba command -v micromamba || return 0
+    testbed split
+}
+
+# The sections in real time that need the cores.
+
+run_timed() {
+    run_build
+    in_real_time cargo test "${BUILD[@]}" --workspace --lib --test it --quiet --no-fail-fast -- --ignored --test-threads "$((2 * $(nproc)))"
+}
+
+run_demo() { in_real_time cargo demo --once; }
+
+# The tests that `untimed` leaves out. Their full sizes are a measurement: scripts/testbed.sh acceptance.
+run_acceptance() { each acceptance_with "timed and not alone" alone full; }
+
+acceptance_with() {
+    local options=()
+    [ "$1" = full ] || options+=(--quick)
+    [ "$1" != alone ] || options+=(--numprocesses=0)
+    binaries
+    last_release
+    in_real_time acceptance "${options[@]}" -m "$1"
+}
+
+run_older() {
+    local older
+    older=$(./scripts/package/build-released.sh "$OLDER_RELEASE")
+    requires "commit $OLDER_RELEASE" test -n "$older" || return 0
+    RELEASED=$older testbed acceptance --quick -k mixed_tier
+}
+
+run_compare() { testbed compare 3 19 26 hang suspend "$(fresh 7)"; }
+
+run_closes() { testbed compare closes 1 "$(fresh 2)"; }
+
+run_distance() {
+    requires /dev/net/tun test -w /dev/net/tun || return 0
+    testbed distance
+}
+
+run_ports() {
+    requires "Linux 6.8" sort --check --version-sort <<<6.8$'\n'"$(uname -r)" || return 0
+    testbed ports
+}
+
+run_fairness() { testbed fairness --quick --out "$debug/../fairness"; }
+
+run_storm() { testbed storm; }
+
+run_scale() { testbed scale; }
+
+run_flood() { names flood; }
+
+run_containers() {
+    engine_for "the cluster of containers" || return 0
+    testbed cluster
+}
+
+run_memory() {
+    engine_for "a container with a memory limit" || return 0
+    testbed memory
+}
+
+# The fixed seeds give each of the nine TLS libraries 17 combinations.
+run_devices() {
+    last_release
+    RELEASED=$released testbed devices 1-153 "$(fresh 153)"
+}
+
+run_resumption() {
+    last_release
+    RELEASED=$released testbed devices resumption
+}
+
+run_fresh-imports() { testbed imports "$(fresh 10)"; }
+
+run_fresh-chains() {
+    last_release
+    RELEASED=$released testbed chains "$(fresh 300)"
+}
+
+# The loads for the profile-guided build have to work before a release needs them. This binary writes no profile.
+run_training() { LLVM_PROFILE_FILE=$scratch/%p.profraw testbed train; }
