@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -24,6 +25,8 @@ esac
 
 
 def gate(folder, *sections, **options):
+    # A shell's background job ignores it, and the sections would inherit that. The gate itself has a handler, too.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     plan = Plan([], [], [], [], list(sections))
     record = Record(folder, plan.sections())
     return record, lambda: Runner(["sh", "-c", SECTIONS, str(folder)], record, lambda: None, **options).run(plan)
@@ -79,6 +82,10 @@ def test_a_result_holds_only_for_its_commit_without_changes(tmp_path, monkeypatc
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
     Path("scripts").mkdir()
+    # With the real one, a busy machine would starve the sections of the background.
+    Path("scripts/chrt").write_text('#!/bin/sh\nshift 2\nexec "$@"\n')
+    Path("scripts/chrt").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path / "scripts"), prepend=":")
     Path(".gitignore").write_text("target\n")
     commit("true")
     assert "has NOT passed" in verdict("--status")
