@@ -113,6 +113,11 @@ async def level(world: World) -> bool:
         await tier.stop(instance)
         await tier.start(instance)
         await tier.formed()
+
+    async def do_all_take_part() -> bool:
+        return "left out" not in await tier.command("level", "--instances", "--dry-run")
+
+    await until_ready("the last instance takes clients", do_all_take_part)
     await world.site.all_connected()
     before, closed, began = await world.loads(), world.ledger.dropped(), time.monotonic()
     print(await tier.command("level", "--instances"))
