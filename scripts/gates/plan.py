@@ -8,24 +8,23 @@ Lane = list[str]
 @dataclass(frozen=True)
 class Plan:
     builds: list[Lane]
-    # These two run beside all that follows the builds. The background gets only the CPU time that the others leave.
+    # These run beside all that follows the builds, with only the CPU time that the others leave.
     background: list[Lane]
-    beside: list[Lane]
     # Tests in real time that mostly wait, and then those that need the cores.
     waiting: list[Lane]
     one_by_one: Lane
 
     def sections(self) -> list[str]:
-        return [name for lane in (*self.builds, *self.background, *self.beside, *self.waiting, self.one_by_one) for name in lane]
+        return [name for lane in (*self.builds, *self.background, *self.waiting, self.one_by_one) for name in lane]
 
 
 PLAN = Plan(
     builds=[["shipped"], ["helpers"]],
     background=[["large", "firmware"], ["advisories", "conduct", "seeds", "oldest"]],
-    # It takes over half an hour and little CPU time, and its cgroup protects it from the other tests.
-    beside=[["kubernetes", "kubernetes-ipv6"]],
-    waiting=[["names"], ["incidents", "soak"], ["healthy", "everyday"], ["libraries", "older", "split"]],
+    waiting=[["names"], ["incidents", "libraries", "older", "split"], ["healthy", "everyday", "soak"]],
     one_by_one=[
+        # They mostly wait, too. But their cgroup comes before all other work, and so stalls a neighbour whenever pods start.
+        *("kubernetes", "kubernetes-ipv6"),
         *("acceptance", "timed", "demo", "devices", "resumption", "fresh-imports", "fresh-chains", "properties", "training"),
         *("compare", "closes", "fairness", "storm", "scale", "distance", "ports", "flood"),
         # Last, because the background does not give way to containers.

@@ -123,7 +123,7 @@ names() {
     testbed names "$@"
 }
 
-run_names() { names --without flood --jobs 3; }
+run_names() { names --without flood --jobs 2; }
 
 run_soak() { testbed soak 300 --seed "$SEED"; }
 

@@ -31,7 +31,6 @@ class Runner:
         await self._stage(plan.builds)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._stage(plan.background, prefix=("chrt", "--idle", "0")))
-            group.create_task(self._stage(plan.beside))
             await self._stage(plan.waiting)
             await self._stage([plan.one_by_one])
 
