@@ -552,6 +552,7 @@ pub(crate) fn client() -> ClientView {
 }
 
 /// Executes a request without a server, and returns its status and body. An operator's order is a POST.
+#[cfg(feature = "simulation")]
 pub(crate) async fn execute(
     api: &AdminApi,
     settings: &AdminSettings,
