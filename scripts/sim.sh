@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs both simulations, with optimisations: ./scripts/sim.sh [SEEDS | --fixed | --build] [FILTER]
+# Runs both simulations, with optimisations: ./scripts/sim.sh [SEEDS [FILTER] | --fixed [FILTER] | --build]
 #
 # SEEDS    plays so many fresh seeds (default 5000) and the tests in full size, and prints their figures. TIDEGATE_SIM_FROM names the first
 #          seed, and TIDEGATE_SIM_SEED a single one.

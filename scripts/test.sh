@@ -42,9 +42,19 @@ reject() {
 }
 
 case "$*" in
---list) compgen -A function run_ | sed 's/^run_//' && exit ;;
+--list)
+    for gate in quick commit release; do
+        printf '%s gate:\n' "$gate"
+        sed -n 's/^run_\([a-z0-9-]*\)() .*/  \1/p' "scripts/gates/$gate.sh"
+    done
+    exit
+    ;;
 --help | -h) exec sed -n '2,/^set /s/^# \?//p' scripts/test.sh ;;
---all) .ci/run && exec scripts/test.sh --release || exit ;;
+--all)
+    [ -z "$(git status --porcelain)" ] || reject "the release gate needs a checkout without changes"
+    .ci/run
+    exec scripts/test.sh --release
+    ;;
 "" | --steady | --release | "--release --status")
     # A gate tests this checkout, with its own seeds, and writes no expected results.
     unset TIDEGATE LOADGEN RELEASED UPDATE "${!TIDEGATE_SIM_@}"
@@ -54,6 +64,7 @@ case "$*" in
     for name in "$@"; do
         declare -F -- "run_$name" >/dev/null || reject "no section \"$name\"; --list names them"
     done
+    [[ $SEED =~ ^[1-9][0-9]*$ ]] || reject "SEED is no positive number: $SEED"
     [ -z "${TIDEGATE-}" ] || "$TIDEGATE" --version >/dev/null || reject "TIDEGATE is no working binary: $TIDEGATE"
     ;;
 esac

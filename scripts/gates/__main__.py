@@ -29,7 +29,9 @@ def git(*arguments: str) -> str:
 
 def clean_commit() -> str:
     if changes := git("--no-optional-locks", "status", "--porcelain").splitlines():
-        raise GateError(f"its results belong to a commit, and {changes[0][3:]} is not committed")
+        raise GateError(
+            f"its results belong to a commit, and {changes[0][3:]} is not committed; commit or remove it, and run the gate again"
+        )
     return git("rev-parse", "HEAD")[:12]
 
 

@@ -20,9 +20,12 @@ steady_sections() {
     start_job sources with_low_priority sections docs long crates fuzz
     wait_job shipped
     if [ -n "${job_pids[image]-}" ]; then wait_job image; fi
-    sections deploy release syscalls instructions untimed guide page imports chains deb
-    wait_job sources
-    wait_job simulation
+    collect_jobs
+    sections deploy release syscalls instructions untimed
+    collect_jobs
+    sections guide page imports chains deb
+    local job
+    for job in "${!job_pids[@]}"; do wait_job "$job"; done
 }
 
 with_low_priority() {

@@ -1,4 +1,4 @@
-# Adds up the last lines of `cargo test` and pytest. `skipped` is the number of listed skips, and `status` the gate's exit code.
+# Adds up the last lines of `cargo test` and pytest. `skipped` is the number of listed skips, and `status` is 0 if the gate has passed.
 
 { gsub(/\033\[[0-9;]*m/, "") }
 

@@ -10,17 +10,17 @@ debug=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/debug")
 
 # What downloads runs beside what compiles. A failed test hides no other one.
 quick_gate() {
-    local job status=0
+    local job failed=""
     start_job python sections python
     sections build
     is_built=yes
     start_job tests sections tests
     start_job tier sections tier
-    for job in python tier tests; do wait_job "$job" || status=1; done
-    list_skips || status=1
-    printf 'the quick gate has %s in %d s\n' "$([ "$status" -eq 0 ] && echo passed || echo FAILED)" "$SECONDS"
-    awk -v skipped="$(wc -l <"$scratch/listed")" -v status="$status" -f scripts/gates/count.awk "$scratch"/{python,tier,tests}.log
-    return "$status"
+    for job in python tier tests; do wait_job "$job" || failed+=" $job"; done
+    list_skips || failed+=" skips"
+    if [ -n "$failed" ]; then printf 'the quick gate has FAILED in:%s\n' "$failed"; else printf 'the quick gate has passed in %d s\n' "$SECONDS"; fi
+    awk -v skipped="$(wc -l <"$scratch/listed")" -v status="${#failed}" -f scripts/gates/count.awk "$scratch"/{python,tier,tests}.log
+    [ -z "$failed" ]
 }
 
 # The unit tests of the testbed and of the gates.

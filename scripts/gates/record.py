@@ -40,13 +40,22 @@ class Record:
         return [Result(**fields) for fields in json.loads(path.read_text())] if path.exists() else []
 
     def latest(self, section: str) -> Result:
-        return [Result(State.NOT_RUN), *self.results(section)][-1]
+        """Returns the result that counts. Only a pass undoes a failure."""
+        results = self.results(section)
+        decided = [each for each in results if each.state != State.SKIPPED]
+        return (decided or results or [Result(State.NOT_RUN)])[-1]
+
+    def _failures(self, section: str) -> int:
+        return sum(each.state == State.FAILED for each in self.results(section))
+
+    def _runs(self, section: str) -> int:
+        return len(list(self._folder.glob(f"{section}.*.log")))
 
     def add(self, section: str, result: Result) -> None:
         _replace(self._folder / f"{section}.json", json.dumps([dataclasses.asdict(each) for each in (*self.results(section), result)]))
 
     def next_log(self, section: str) -> Path:
-        return self._folder / f"{section}.{len(self.results(section)) + 1}.log"
+        return self._folder / f"{section}.{self._runs(section) + 1}.log"
 
     def with_state(self, state: State) -> list[str]:
         return [section for section in self._sections if self.latest(section).state == state]
@@ -56,8 +65,9 @@ class Record:
 
     def row(self, section: str) -> str:
         latest = self.latest(section)
-        failures = sum(each.state == State.FAILED for each in self.results(section)[:-1])
-        notes = [latest.note, f"earlier failures: {failures}" if failures else ""]
+        failures = self._failures(section) - (latest.state == State.FAILED)
+        unfinished = self._runs(section) - len(self.results(section))
+        notes = [latest.note, f"earlier failures: {failures}" if failures else "", f"unfinished runs: {unfinished}" if unfinished else ""]
         took = "" if latest.state == State.NOT_RUN else f"{latest.seconds} s"
         return f"{section:<16} {latest.state:<8} {took:>7}  {'; '.join(filter(None, notes))}".rstrip()
 
@@ -66,10 +76,14 @@ class Record:
 
     def verdict(self) -> str:
         counts = ", ".join(f"{len(self.with_state(state))} {state}" for state in State)
-        outcome = "has passed" if self.has_passed() else "has NOT passed"
-        skipped = self.with_state(State.SKIPPED)
-        without = f", without {', '.join(skipped)}" if skipped and self.has_passed() else ""
-        return f"the release gate {outcome} on {self._folder.name}{without}: {counts}"
+        if repeated := [section for section in self.with_state(State.PASSED) if self._failures(section)]:
+            counts += f"; passed only after a failure: {', '.join(repeated)}"
+        commit = self._folder.name
+        if not self.has_passed():
+            return f"the release gate has NOT passed on {commit}: {counts}"
+        if skipped := self.with_state(State.SKIPPED):
+            return f"the release gate has passed only in part on {commit}, without {', '.join(skipped)}: {counts}"
+        return f"the release gate has passed on {commit}: {counts}"
 
 
 def _replace(path: Path, text: str) -> None:

@@ -31,12 +31,17 @@ in_real_time() {
     "$@" || { ./scripts/testbed.sh busy; return 1; }
 }
 
-# testbed COMMAND [ARGUMENT]...: runs it in real time with the binary that ships. Its neighbours have the same ports, so it needs a namespace.
+# testbed COMMAND [ARGUMENT]...: runs it in real time with the binary that ships.
 testbed() {
-    has_namespaces || { skip "testbed.sh $1" "no right to a network namespace" && return; }
     optimised_loadgen
     binaries
     in_real_time ./scripts/testbed.sh "$@"
+}
+
+# isolated COMMAND [ARGUMENT]...: the same for one that needs a network of its own, if only because its neighbours have the same ports.
+isolated() {
+    requires "the right to a network namespace" has_namespaces || return 0
+    testbed "$@"
 }
 
 optimised_loadgen() {
@@ -90,7 +95,11 @@ run_oldest() {
 
 run_advisories() {
     requires "cargo-deny or micromamba" need_conda cargo-deny=cargo-deny || return 0
-    requires "the advisory database, from the internet" cargo deny --locked fetch db || return 0
+    if ! cargo deny --locked fetch db 2>&1 | tee "$scratch/fetch"; then
+        grep --quiet --ignore-case --extended-regexp 'resolve host|error sending request|failed to connect' "$scratch/fetch"
+        skip advisories "it needs the advisory database, from the internet"
+        return
+    fi
     cargo deny --locked check advisories
 }
 
@@ -120,27 +129,27 @@ run_kubernetes-ipv6() { kubernetes --ipv6; }
 
 names() {
     requires root unshare --mount true || return 0
-    testbed names "$@"
+    isolated names "$@"
 }
 
 run_names() { names --without flood --jobs 2; }
 
-run_soak() { testbed soak 300 --seed "$SEED"; }
+run_soak() { isolated soak 300 --seed "$SEED"; }
 
-run_healthy() { testbed problems healthy 300; }
+run_healthy() { isolated problems healthy 300; }
 
-run_everyday() { testbed problems everyday 300; }
+run_everyday() { isolated problems everyday 300; }
 
-run_incidents() { testbed problems incidents; }
+run_incidents() { isolated problems incidents; }
 
 run_libraries() {
     requires Node.js command -v node || return 0
-    testbed libraries
+    isolated libraries
 }
 
 run_split() {
     requires micromamba command -v micromamba || return 0
-    testbed split
+    isolated split
 }
 
 # The sections in real time that need the cores.
@@ -168,7 +177,7 @@ run_older() {
     local older
     older=$(./scripts/package/build-released.sh "$OLDER_RELEASE")
     requires "commit $OLDER_RELEASE" test -n "$older" || return 0
-    RELEASED=$older testbed acceptance --quick -k mixed_tier
+    RELEASED=$older isolated acceptance --quick -k mixed_tier
 }
 
 run_compare() { testbed compare 3 19 26 hang suspend "$(fresh 7)"; }
@@ -177,19 +186,19 @@ run_closes() { testbed compare closes 1 "$(fresh 2)"; }
 
 run_distance() {
     requires /dev/net/tun test -w /dev/net/tun || return 0
-    testbed distance
+    isolated distance
 }
 
 run_ports() {
     requires "Linux 6.8" sort --check --version-sort <<<6.8$'\n'"$(uname -r)" || return 0
-    testbed ports
+    isolated ports
 }
 
 run_fairness() { testbed fairness --quick --out "$debug/../fairness"; }
 
 run_storm() { testbed storm; }
 
-run_scale() { testbed scale; }
+run_scale() { isolated scale; }
 
 run_flood() { names flood; }
 

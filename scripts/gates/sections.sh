@@ -30,13 +30,29 @@ wait_job() {
     unset "job_pids[$1]"
     sed 's/^\(==>\|<==\)/    &/' "$scratch/$1.log"
     section_end
+    [ "$status" -eq 0 ] || printf 'FAILED: %s\n' "$1"
     return "$status"
 }
 
+# collect_jobs: reports the jobs that have ended, so that a failure shows early.
+collect_jobs() {
+    local job
+    for job in "${!job_pids[@]}"; do
+        if ! kill -0 "${job_pids[$job]}" 2>/dev/null; then wait_job "$job"; fi
+    done
+}
+
 finish() {
+    local status=$? job
     for pid in "${job_pids[@]}"; do kill -- "-$pid" 2>/dev/null || true; done
     # The jobs remove their containers before they exit.
     wait 2>/dev/null || true
+    # They may have failed, too, or name a test that hangs.
+    for job in "${!job_pids[@]}"; do
+        printf '\n==> the last lines of %s, in the background\n' "$job"
+        tail -n 15 "$scratch/$job.log" || true
+    done
+    if [ "$status" -ne 0 ] && [ -n "$section_name" ]; then printf '\nFAILED or interrupted in: %s\n' "$section_name"; fi
     rm -rf "$scratch"
 }
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from gates.plan import PLAN, Plan
-from gates.record import Record, State
+from gates.record import Record, Result, State
 from gates.runner import Runner
 
 ROOT = Path(__file__).parents[3]
@@ -41,7 +41,7 @@ async def test_the_gate_goes_on_after_a_failure_and_repeats_only_what_has_not_pa
     (tmp_path / "mended").touch()
     await run()
     assert (tmp_path / "ran").read_text().splitlines() == ["red 7", "green 7", "lacking 7", "red 7", "lacking 7"]
-    assert f"has passed on {tmp_path.name}, without lacking" in record.verdict()
+    assert f"only in part on {tmp_path.name}, without lacking" in record.verdict() and record.verdict().endswith("after a failure: red")
     assert record.row("red").endswith("earlier failures: 1") and record.row("lacking").endswith("it needs root")
 
 
@@ -57,7 +57,14 @@ async def test_an_interrupted_section_has_no_result_and_runs_again(tmp_path):
 
     (tmp_path / "mended").touch()
     await run()
-    assert record.has_passed()
+    assert record.has_passed() and record.row("hanging").endswith("unfinished runs: 1")
+
+
+async def test_a_skip_does_not_undo_a_failure(tmp_path):
+    record, run = gate(tmp_path, "lacking")
+    record.add("lacking", Result(State.FAILED))
+    await run()
+    assert record.with_state(State.FAILED) == ["lacking"]
 
 
 async def test_a_section_that_hangs_fails(tmp_path):
@@ -91,10 +98,10 @@ def test_a_result_holds_only_for_its_commit_without_changes(tmp_path, monkeypatc
     assert "has NOT passed" in verdict("--status")
     assert "has passed" in verdict() and "has passed" in verdict("--status")
     Path("new").touch()
-    assert verdict("--status").endswith("new is not committed")
+    assert "new is not committed" in verdict("--status")
 
     commit("touch edited")
-    assert verdict().endswith("edited is not committed")
+    assert "edited is not committed" in verdict()
     Path("edited").unlink()
     assert ": 0 passed" in verdict("--status")
 
@@ -131,6 +138,6 @@ def test_every_section_is_in_its_gate():
 
 
 def test_every_command_of_the_testbed_is_in_a_gate_or_is_a_documented_measurement():
-    in_gates = found(r"^[^#\n]*testbed(?:\.sh)? ([a-z-]+)", "scripts/gates/commit.sh", "scripts/gates/release.sh")
+    in_gates = found(r"^[^#\n]*(?:testbed|testbed\.sh|isolated) ([a-z-]+)", "scripts/gates/commit.sh", "scripts/gates/release.sh")
     measurements = found(r"^\| `./scripts/testbed.sh ([a-z-]+)", "docs/contributors/measuring.md")
     assert set(found(r"^command_([\w-]+)\(\)", "scripts/testbed.sh")) == {*in_gates, *measurements}
