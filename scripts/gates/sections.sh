@@ -15,9 +15,14 @@ declare -A job_pids=()
 start_job() {
     # Job control gives it a process group, which can be killed as a whole.
     set -m
-    (section_name="" && "${@:2}") </dev/null >"$scratch/$1.log" 2>&1 &
+    (in_job "${@:2}") </dev/null >"$scratch/$1.log" 2>&1 &
     set +m
     job_pids[$1]=$!
+}
+
+in_job() {
+    section_name=""
+    "$@"
 }
 
 # wait_job NAME: waits for the job and prints its output.
