@@ -29,7 +29,7 @@ steady_sections() {
 }
 
 with_low_priority() {
-    renice --priority 19 --pid "$BASHPID" >/dev/null
+    chrt --idle --pid 0 "$BASHPID"
     "$@"
 }
 
