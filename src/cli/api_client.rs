@@ -83,7 +83,7 @@ pub enum ClientError {
     Unauthorized(String),
     /// 401 to a token.
     #[error(
-        "the token was refused by {0}; --token-file has to be the admin.token_file of that instance"
+        "the token was refused by {0}; --token-file has to be the admin.token_file of that instance, or its admin.write_token_file"
     )]
     TokenRefused(String),
     /// The instance does not know the path. During an upgrade, commands and instances of different releases meet.

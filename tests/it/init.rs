@@ -49,11 +49,12 @@ fn all_files_pass_check_without_a_warning_after_they_were_moved() {
         let moved = folder.path().join("moved");
         fs::rename(folder.path().join("new/tier"), &moved).unwrap();
         let mut files = contents(&moved);
-        for secret in ["gossip.keys", "admin.token", "server.key"] {
+        for secret in ["gossip.keys", "admin.token", "read.token", "server.key"] {
             let mode = moved.join(secret).metadata().unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{secret}");
         }
         assert_ne!(files["gossip.keys"], files["admin.token"]);
+        assert_ne!(files["read.token"], files["admin.token"]);
         files.retain(|name, _| Path::new(name).extension().is_some_and(|end| end == "toml"));
         assert_eq!(files.len(), instances, "{options}");
         for (name, content) in files {

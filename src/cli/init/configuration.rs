@@ -69,7 +69,8 @@ pub(super) fn text(
 
 [admin] # status page, commands and metrics
 bind = "{admin}"
-token_file = "admin.token"
+token_file = "read.token" # only reads: for Prometheus
+write_token_file = "admin.token"
 
 [cluster]
 bind = "{gossip}"
@@ -79,7 +80,6 @@ keys_file = "gossip.keys"
 [[listeners]]
 name = "mqtt"
 bind = "{mqtt}"
-
 [[listeners]]
 name = "mqtts"
 bind = "{tls}"

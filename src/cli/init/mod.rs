@@ -70,6 +70,7 @@ fn files(args: &InitArgs, plan: &TierPlan) -> anyhow::Result<Vec<NewFile>> {
     let mut files = vec![
         NewFile::secret("gossip.keys", format!("{}\n", random()?.expose())),
         NewFile::secret("admin.token", format!("{}\n", random()?.expose())),
+        NewFile::secret("read.token", format!("{}\n", random()?.expose())),
         NewFile::secret("server.key", key),
         NewFile::public("server.crt", certificate),
         NewFile::public("ca.crt", authority),

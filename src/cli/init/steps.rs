@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-const UPGRADE: &str = "To upgrade an instance, start the new program with the same command while the old one runs.\n\
+const UPGRADE: &str = "To upgrade an instance, start the new binary with the same command while the old one runs.\n\
                        Clients without TLS stay connected, and those with TLS reconnect once.\n";
 
 /// Follows the steps after `--emqx`.
@@ -53,8 +53,8 @@ fn shell_word(path: &Path) -> String {
 pub(super) fn next_steps(plan: &TierPlan, folder: &FolderNames, name: Option<&str>) -> String {
     let files: Vec<_> = plan.instances.iter().map(PlannedInstance::file).collect();
     let written = format!(
-        "Written to {}:\n  {}\n  gossip.keys, admin.token, server.key: secrets, which only you can read\n  \
-         server.crt, ca.crt: a trial certificate for {VALID_DAYS} days, and the CA that clients verify it with\n",
+        "Written to {}:\n  {}\n  gossip.keys, admin.token, read.token, server.key: secrets, which only you can read\n  \
+         server.crt, ca.crt: a test certificate for {VALID_DAYS} days, and the CA that clients verify it with\n",
         folder.here,
         files.join(", "),
     );
@@ -74,7 +74,7 @@ fn start(plan: &TierPlan, FolderNames { here, copy, .. }: &FolderNames) -> Strin
         }
         return out;
     }
-    out.push_str("Copy the folder to each host:\n");
+    out.push_str("Copy the directory to each host:\n");
     for PlannedInstance { host, .. } in &plan.instances {
         let quote = if host.is_ipv6() { "'" } else { "" };
         writeln!(out, "  scp -rp {here} {quote}{}:{quote}", host.bracketed()).ok();
@@ -94,7 +94,8 @@ fn first_look(plan: &TierPlan, FolderNames { here, absolute, .. }: &FolderNames)
     format!(
         "Connect a client with TLS:\n  mosquitto_sub -d -h {host} -p {port} --cafile {here}/ca.crt -t test\n\n\
          Open the status page at {url}/ with the token in {here}/admin.token, or use commands:\n  \
-         export TIDEGATE_ADMIN={quote}{url}{quote} TIDEGATE_TOKEN_FILE={absolute}/admin.token\n  tidegate top\n"
+         export TIDEGATE_ADMIN={quote}{url}{quote} TIDEGATE_TOKEN_FILE={absolute}/admin.token\n  tidegate top\n\
+         Give Prometheus the token in {here}/read.token, which cannot change anything.\n"
     )
 }
 
