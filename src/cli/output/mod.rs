@@ -14,7 +14,7 @@ pub(crate) use clients::{
     member_notes,
 };
 pub(crate) use columns::{TableStyle, Width};
-pub(crate) use events::{closing_quote, event_sentence, split_event, unescaped};
+pub(crate) use events::event_sentence;
 pub(crate) use levelling::{left_out_lines, level_line, reassigned_line};
 pub(crate) use name::{instance_level_lines, name_lines};
 pub(crate) use tables::{

@@ -3,10 +3,10 @@
 
 use super::names::NameKind;
 use super::text::{Cleaner, is_number, is_separator};
-use crate::cli::output::{closing_quote, split_event, unescaped};
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
 use tidegate_api::client_query::beginning;
+use tidegate_runtime::log::split::{closing_quote, split_event, unescaped};
 
 /// Maximum length of an event. Only a peer's text in it could make it longer.
 const EVENT_BYTES: usize = 8192;

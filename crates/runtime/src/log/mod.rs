@@ -6,6 +6,7 @@ pub mod journal;
 pub mod limiter;
 mod line;
 pub mod recorder;
+pub mod split;
 mod target;
 
 pub use line::AccessLine;
