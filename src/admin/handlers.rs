@@ -233,12 +233,13 @@ async fn events(backend: &Arc<dyn AdminBackend>, request: &Parts) -> ApiReply {
         return json(StatusCode::OK, &own);
     }
     let others = backend.query_members(&MemberRequest::Events(query)).await;
-    json(StatusCode::OK, &events::merge_events(own, &others, query.limit))
+    json(StatusCode::OK, &events::merge_events(own, &others, query))
 }
 
 pub(super) fn matching_events(backend: &dyn AdminBackend, query: EventQuery) -> Vec<Event> {
-    let mut events = backend.events(query.after, query.limit);
+    let mut events = backend.events(query.after, usize::MAX);
     events.retain(|event| event.at_ms >= query.since);
+    query.shorten(&mut events, |event| &event.text);
     events
 }
 

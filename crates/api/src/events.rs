@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 use tidegate_runtime::log::journal::Event;
+use tidegate_runtime::log::repeats::thin_out;
 use tidegate_tier::sort::SharedSort as _;
 
 /// `GET /api/v1/events`
@@ -43,8 +44,19 @@ pub struct EventQuery {
     pub after: u64,
     /// Those since this time, in Unix milliseconds.
     pub since: u64,
-    /// The last ones, at most this many.
+    /// At most this many.
     pub limit: usize,
+}
+
+impl EventQuery {
+    /// Applies the limit. A query for a period loses repeated events first, and any other one gets the last events.
+    pub fn shorten<T>(self, events: &mut Vec<T>, text_of: impl Fn(&T) -> &str) {
+        if self.since > 0 {
+            thin_out(events, self.limit, text_of);
+        } else {
+            events.drain(..events.len().saturating_sub(self.limit));
+        }
+    }
 }
 
 /// `None`: the query is invalid.
@@ -76,7 +88,7 @@ pub fn events(instance: &str, events: Vec<Event>) -> Value {
     json!(EventsView { events: events.into_iter().map(named).collect(), ..EventsView::default() })
 }
 
-/// The same as text, without the oldest events if it is too long.
+/// The same as text, without repeated and old events if it is too long.
 pub fn fitted_events(instance: &str, mut kept: Vec<Event>, bytes_max: usize) -> String {
     let all = kept.len();
     loop {
@@ -86,12 +98,13 @@ pub fn fitted_events(instance: &str, mut kept: Vec<Event>, bytes_max: usize) -> 
         if text.len() <= bytes_max || kept.is_empty() {
             return text;
         }
-        kept.drain(..kept.len().div_ceil(4));
+        let limit = kept.len() * 3 / 4;
+        thin_out(&mut kept, limit, |event| &event.text);
     }
 }
 
 /// Merges events by time, according to each instance's own clock.
-pub fn merge_events(mut own: Value, others: &[MemberResponse], limit: usize) -> Value {
+pub fn merge_events(mut own: Value, others: &[MemberResponse], query: EventQuery) -> Value {
     let mut members = Vec::new();
     for other in others {
         let (reply, status) = other.read_listed(|reply: &EventsReply| reply.is_cut);
@@ -105,7 +118,7 @@ pub fn merge_events(mut own: Value, others: &[MemberResponse], limit: usize) -> 
         let mut seen = HashSet::new();
         all.retain(|event| seen.insert(event.to_string()));
         all.order_by_key(|event| event["at_ms"].as_u64());
-        all.drain(..all.len().saturating_sub(limit));
+        query.shorten(all, |event| event["text"].as_str().unwrap_or_default());
     }
     own["members"] = json!(members);
     own
@@ -115,6 +128,25 @@ pub fn merge_events(mut own: Value, others: &[MemberResponse], limit: usize) -> 
 mod tests {
     use super::*;
 
+    fn query(text: &str) -> EventQuery {
+        parse_events(text).unwrap().1
+    }
+
+    #[test]
+    fn a_rare_event_of_another_member_is_in_the_answer_for_a_period() {
+        let event = |at_ms, text: &str| Event { at_ms, text: text.into(), ..Event::default() };
+        let flood: Vec<_> = (2..500).map(|at_ms| event(at_ms, "banned")).collect();
+        let text =
+            fitted_events("lb-2", [vec![event(1, "reloaded")], flood.clone()].concat(), 5000);
+        let others =
+            [MemberResponse { member: "lb-2".into(), response: serde_json::from_str(&text).ok() }];
+        for (text, first) in [("since=1&limit=50", "reloaded"), ("limit=50", "banned")] {
+            let all = merge_events(events("lb-1", flood.clone()), &others, query(text));
+            assert_eq!(all["events"][0]["text"], first);
+            assert_eq!(all["events"].as_array().unwrap().len(), 50);
+        }
+    }
+
     #[test]
     fn the_oldest_events_are_left_out_of_a_long_response_and_of_a_merged_one() {
         let at = |at_ms| Event { at_ms, ..Event::default() };
@@ -122,7 +154,7 @@ mod tests {
         assert!(text.len() <= 1000, "{text}");
         let response = serde_json::from_str(&text).ok();
         let others = [MemberResponse { member: "lb-2".into(), response }];
-        let all = merge_events(events("lb-1", vec![at(1), at(199)]), &others, 3);
+        let all = merge_events(events("lb-1", vec![at(1), at(199)]), &others, query("limit=3"));
         let all: EventsView = serde_json::from_value(all).unwrap();
         let kept: Vec<_> = all.events.iter().map(|one| (one.event.at_ms, &*one.instance)).collect();
         assert_eq!(kept, [(198, "lb-2"), (199, "lb-1"), (200, "lb-2")]);
@@ -135,7 +167,8 @@ mod tests {
         let old = events("lb-1", vec![event(1, "reloaded"), event(2, "draining")]);
         let others = [MemberResponse { member: "lb-1.old-40f1".into(), response: Some(old) }];
         let own = events("lb-1", vec![event(1, "reloaded"), event(2, "started")]);
-        let all: EventsView = serde_json::from_value(merge_events(own, &others, 10)).unwrap();
+        let all: EventsView =
+            serde_json::from_value(merge_events(own, &others, query("limit=10"))).unwrap();
         let texts: Vec<_> = all.events.iter().map(|one| &*one.event.text).collect();
         assert_eq!(texts, ["reloaded", "started", "draining"]);
     }

@@ -42,7 +42,7 @@ const QUERIES: [(&str, &str, &str); 13] = [
     ("bans", "/api/v1/bans", "bans"),
     ("busiest", "/api/v1/clients?sort=connects&tier&limit=100", "busiest"),
     ("config", "/api/v1/config", ""),
-    ("events", "/api/v1/events?tier&limit=1024", "events"),
+    ("events", "/api/v1/events?tier&since=1&limit=1024", "events"),
     ("history", "/api/v1/history?tier&span=1h&points=120", ""),
     ("metrics", "", ""),
 ];

@@ -56,7 +56,8 @@ const ALL: [(TopQuery, &str, Duration); 11] = [
     (Members, "/api/v1/members", INSTANCE_INTERVAL),
     (Problems, "/api/v1/problems?tier", TIER_INTERVAL),
     (Recent, "/api/v1/history?tier&span=10m&points=60", TIER_INTERVAL),
-    (Events, "/api/v1/events?tier&limit=200", TIER_INTERVAL),
+    // With `since`, the limit keeps the rare events.
+    (Events, "/api/v1/events?tier&since=1&limit=200", TIER_INTERVAL),
     (Busiest, "/api/v1/clients?sort=connects&tier&limit=50", TIER_INTERVAL),
     (Drains, "/api/v1/drains", TIER_INTERVAL),
     (Bans, "/api/v1/bans", TIER_INTERVAL),

@@ -5,7 +5,7 @@ use super::history::{last, last_known, small_plot};
 use super::queries::TopResponses;
 use super::table::{Cell, Tone, TopTable};
 use crate::cli::output::{bytes, clock, event_sentence, listed, milliseconds, plain, rate, span};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use strum::VariantArray;
 use tidegate_api::events::EventView;
@@ -14,6 +14,7 @@ use tidegate_api::problems::{ProblemView, Severity};
 use tidegate_api::views::EndpointView;
 use tidegate_runtime::clock::wall_ms;
 use tidegate_runtime::log::journal::Event;
+use tidegate_runtime::log::repeats::{EventKind, RARE_MAX};
 use tidegate_tier::members::view::MemberState;
 use tidegate_tier::sort::SharedSort as _;
 
@@ -270,12 +271,31 @@ fn event_groups(events: &[EventView]) -> Vec<EventGroup<'_>> {
     groups
 }
 
+/// Leaves only the latest row of an event that keeps repeating, so that the others stay on the screen. Returns the latest first.
+fn without_repeats(mut groups: Vec<EventGroup<'_>>) -> Vec<EventGroup<'_>> {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for group in &groups {
+        *counts.entry(EventKind::of(&group.event.text)).or_default() += 1;
+    }
+    let mut shown = BTreeSet::new();
+    groups.reverse();
+    groups.retain_mut(|group| {
+        let kind = EventKind::of(&group.event.text);
+        if counts[&kind] <= RARE_MAX {
+            return true;
+        }
+        group.sentence.insert_str(0, "repeatedly: ");
+        shown.insert(kind)
+    });
+    groups
+}
+
 /// The latest first, with times in UTC as in the log.
 fn events(responses: &TopResponses) -> TopTable {
     let mut table = TopTable::new([("UTC", 0), ("INSTANCE", 1), ("LEVEL", 2), ("EVENT", 0)]);
     let today = clock(wall_ms());
     for EventGroup { event, sentence, level, instances } in
-        event_groups(&responses.events.events).iter().rev()
+        &without_repeats(event_groups(&responses.events.events))
     {
         let at = clock(event.at_ms);
         let is_today = at.get(..10) == today.get(..10);
@@ -423,6 +443,22 @@ pub(super) fn summary(responses: &TopResponses) -> (String, Tone) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_repeated_event_takes_one_row() {
+        let bans = (1..=20).map(|number| format!("banned network={number}"));
+        let texts = ["reloaded", "reloaded"].map(str::to_owned).into_iter().chain(bans);
+        let views = texts.map(|text| EventView {
+            event: Event { text, level: "info".into(), ..Event::default() },
+            ..EventView::default()
+        });
+        let events: Vec<_> = views.collect();
+        let rows = without_repeats(event_groups(&events)).into_iter().map(|row| row.sentence);
+        assert_eq!(
+            rows.collect::<Vec<_>>(),
+            ["repeatedly: 20 is banned automatically", "reloaded", "reloaded"]
+        );
+    }
 
     #[test]
     fn a_request_is_one_row_and_so_is_a_broker_that_goes_down_with_its_warning() {

@@ -234,7 +234,7 @@ impl Upgrader {
             orders: Vec::clone(&self.link.orders.now().all),
             ejected,
             counters: self.metrics.export(),
-            events: recorder::after(0, EVENTS_MAX),
+            events: recorder::to_pass_on(EVENTS_MAX),
             history: String::new(),
             position_layout: POSITION_LAYOUT,
             passes_wills: true,

@@ -1,10 +1,13 @@
 //! The most recent events of this instance, in order.
 
+use super::repeats::thin_out;
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
 
 /// Number of events kept; enough for some hours of a busy tier.
 const KEPT: usize = 1024;
+
+/// Events that are dropped at once, because choosing them reads the whole journal.
+const DROPPED: usize = 64;
 
 /// A log line of interest to operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,28 +23,28 @@ pub struct Event {
     pub text: String,
 }
 
-/// A ring buffer of [`Event`]s.
+/// A bounded list of [`Event`]s.
 #[derive(Clone, Debug, Default)]
 pub struct Journal {
     last: u64,
-    events: VecDeque<Event>,
+    events: Vec<Event>,
 }
 
 impl Journal {
     /// Appends an event.
     pub fn record(&mut self, at_ms: u64, level: &str, text: String) {
         if self.events.len() >= KEPT {
-            self.events.pop_front();
+            thin_out(&mut self.events, KEPT - DROPPED, |event| &event.text);
         }
         self.last += 1;
-        self.events.push_back(Event { number: self.last, at_ms, level: level.to_owned(), text });
+        self.events.push(Event { number: self.last, at_ms, level: level.to_owned(), text });
     }
 
     /// Prepends the events of the old process, with their numbers.
     pub fn inherit(&mut self, earlier: Vec<Event>) {
         let own = std::mem::take(&mut self.events);
         self.last = earlier.last().map_or(0, |event| event.number);
-        self.events = earlier.into();
+        self.events = earlier;
         for event in own {
             self.record(event.at_ms, &event.level, event.text);
         }
@@ -53,13 +56,23 @@ impl Journal {
         let number = if number > self.last { 0 } else { number };
         let first = self.events.partition_point(|event| event.number <= number);
         let first = first.max(self.events.len().saturating_sub(limit));
-        self.events.range(first..).cloned().collect()
+        self.events[first..].to_vec()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::log::journal::*;
+
+    #[test]
+    fn a_rare_event_stays_however_often_another_one_comes() {
+        let mut journal = Journal::default();
+        journal.record(0, "warn", "instance lost".into());
+        for at_ms in 1..=3000 {
+            journal.record(at_ms, "warn", format!("banned network={at_ms}"));
+        }
+        assert_eq!(journal.after(0, KEPT)[0].text, "instance lost");
+    }
 
     #[test]
     fn the_last_events_are_kept_and_a_reader_can_resume_by_number() {
@@ -72,7 +85,7 @@ mod tests {
             |events: Vec<Event>| -> Vec<_> { events.iter().map(|event| event.number).collect() };
         assert_eq!(numbers(journal.after(1997, 10)), [1998, 1999, 2000]);
         assert_eq!(numbers(journal.after(5, 2)), [1999, 2000]);
-        assert_eq!(journal.after(0, usize::MAX).len(), KEPT);
+        assert!((KEPT - DROPPED..=KEPT).contains(&journal.after(0, usize::MAX).len()));
         assert!(journal.after(2000, 10).is_empty());
         assert_eq!(numbers(journal.after(u64::MAX, 2)), [1999, 2000]);
         let mut next = Journal::default();

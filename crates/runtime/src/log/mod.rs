@@ -6,6 +6,7 @@ pub mod journal;
 pub mod limiter;
 mod line;
 pub mod recorder;
+pub mod repeats;
 pub mod split;
 mod target;
 

@@ -2,6 +2,7 @@
 
 use super::fields::QuotedFields;
 use super::journal::{Event, Journal};
+use super::repeats::thin_out;
 use crate::clock::wall_ms;
 use parking_lot::Mutex;
 use tracing::{Level, Metadata, Subscriber};
@@ -15,6 +16,13 @@ static JOURNAL: Mutex<Option<Journal>> = Mutex::new(None);
 pub fn after(number: u64, limit: usize) -> Vec<Event> {
     let journal = JOURNAL.lock();
     journal.as_ref().map_or_else(Vec::new, |journal| journal.after(number, limit))
+}
+
+/// The events for a new process, at most `limit`.
+pub fn to_pass_on(limit: usize) -> Vec<Event> {
+    let mut events = after(0, usize::MAX);
+    thin_out(&mut events, limit, |event| &event.text);
+    events
 }
 
 /// Inserts the events of the old process at the beginning.
