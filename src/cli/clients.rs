@@ -11,13 +11,14 @@ use super::rate::warn_of_wills;
 use super::remote::{AdminArgs, WideArgs, terminal_safe};
 use super::{print_line, try_print_line};
 use anyhow::bail;
-use clap::builder::NonEmptyStringValueParser;
+use clap::builder::{ArgPredicate, NonEmptyStringValueParser};
 use clap::{Args, ValueEnum};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tidegate_api::client_query::ClientSelector;
 use tidegate_api::clients::ClientsView;
 use tidegate_api::views::PoolsView;
+use tidegate_runtime::clock::wall_ms;
 use tidegate_runtime::units::format_duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::network::{InvalidNetwork, Network};
@@ -108,8 +109,11 @@ pub(super) struct EventsArgs {
     /// Keep printing new events until interrupted
     #[arg(short, long)]
     follow: bool,
-    /// Number of past events to show
-    #[arg(long, value_name = "N", default_value = "50", value_parser = clap::value_parser!(u16).range(1..))]
+    /// Only events of this recent period, such as 2h
+    #[arg(long, value_name = "DURATION", value_parser = span_of)]
+    since: Option<Duration>,
+    /// Number of past events to show; with --since, the default is 1024, and repeated events are left out first
+    #[arg(long, value_name = "N", default_value = "50", default_value_if("since", ArgPredicate::IsPresent, "1024"), value_parser = clap::value_parser!(u16).range(1..))]
     limit: u16,
     #[command(flatten)]
     admin: AdminArgs,
@@ -149,7 +153,8 @@ pub(super) fn events(args: &EventsArgs, global: &AdminArgs) -> anyhow::Result<()
     let admin = args.admin.or(global);
     let client = admin.client()?;
     let mut printed = PrintedEvents::default();
-    let mut response = client.events(args.limit.into(), 0)?;
+    let start_ms = args.since.map_or(0, start_of);
+    let mut response = client.events(args.limit.into(), start_ms)?;
     if !args.follow {
         return admin.show(&response, |response| event_lines(response, &mut printed));
     }
@@ -168,11 +173,16 @@ pub(super) fn events(args: &EventsArgs, global: &AdminArgs) -> anyhow::Result<()
         if !lines.is_empty() && !try_print_line(lines.trim_end())? {
             return Ok(());
         }
-        let since = printed.latest_ms().saturating_sub(CLOCK_SKEW_MS);
+        let since = printed.latest_ms().saturating_sub(CLOCK_SKEW_MS).max(start_ms);
         // There is no runtime here that this could block.
         std::thread::park_timeout(POLL_INTERVAL);
         response = client.events(EVENTS_MAX, since)?;
     }
+}
+
+/// The Unix milliseconds at which a period began that ends now. Never 0, which stands for no period.
+fn start_of(period: Duration) -> u64 {
+    wall_ms().saturating_sub(period.as_millis().try_into().unwrap_or(u64::MAX)).max(1)
 }
 
 pub(super) fn log(args: &LogArgs, global: &AdminArgs) -> anyhow::Result<()> {

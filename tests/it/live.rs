@@ -177,6 +177,11 @@ async fn any_member_lists_the_events_of_all_and_the_log_level_is_set_at_run_time
     ] {
         assert!(events.contains(part), "{part} in\n{events}");
     }
+    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    for (period, has_drain) in [("1h", true), ("10ms", false)] {
+        let (good, events) = run_cli(&tier, 2, &["events", "--since", period]);
+        assert!(good && events.contains("new disk") == has_drain, "{period}: {events}");
+    }
     let (good, output) = run_cli(&tier, 1, &["log", "debug", "tidegate::health"]);
     assert!(
         good && output == "log level of tidegate::health: debug, until the next reload\n",
