@@ -111,6 +111,7 @@ impl InstanceBackend {
         });
         let mut condition = TierCondition {
             alone_s: alone_since.map(seconds_since),
+            has_peers: instances().any(|member| member.state.counts()),
             is_name_taken: view.duplicate.is_some(),
             lost: in_state(MemberState::Lost)
                 .map(|one| (name(one), seconds_since(one.since)))

@@ -171,6 +171,8 @@ pub struct InstanceCondition {
 pub struct TierCondition {
     /// For how long no other member has answered, although its seeds name some.
     pub alone_s: Option<u64>,
+    /// It receives at least one other instance.
+    pub has_peers: bool,
     /// Another instance has its name.
     pub is_name_taken: bool,
     /// Silent members, and for how many seconds.

@@ -99,7 +99,8 @@ fn is_named(members: &[&MemberFacts], list: fn(&TierCondition) -> &[String], nam
 
 /// The instances that are lost, and those of them that were removed.
 fn losses(members: &[&MemberFacts]) -> [Option<Problem>; 2] {
-    let is_only_one = members.len() == 1 && members[0].tier.lost.len() > 1;
+    // The log and `status` have the facts of one member, however many answer it.
+    let is_only_one = matches!(members, [own] if !own.tier.has_peers && own.tier.lost.len() > 1);
     let lost = Wording {
         cause: ProblemCause::InstanceLost,
         level: Severity::Error,

@@ -66,3 +66,13 @@ pub(super) const MEMBERSHIP: &[Incident] = &[
         &[(C::NameTaken, Warn, "instance lb-1 runs twice")],
     ),
 ];
+
+#[test]
+fn an_instance_suspects_its_own_network_only_if_it_receives_no_other() {
+    let mut tier = healthy();
+    tier[0].tier.lost = vec![("lb-4".into(), 9), ("lb-5".into(), 9)];
+    for (has_peers, advice) in [(true, "look at its host"), (false, "no other instance answers")] {
+        tier[0].tier.has_peers = has_peers;
+        assert!(diagnose(&tier[..1])[0].advice.starts_with(advice));
+    }
+}
