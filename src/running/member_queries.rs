@@ -33,7 +33,8 @@ pub(crate) const fn purpose(request: &MemberRequest) -> QueryPurpose {
     }
 }
 
-/// Sends a query to all other live members. Lost ones are listed without a reply, because they may still serve clients.
+/// Sends a query to all other live members. Lost ones are listed without a reply, because they may still serve clients, unless
+/// they were removed.
 pub(crate) fn query(cluster: Option<&Cluster>, request: &MemberRequest) -> PendingResponses {
     query_some(cluster, request, |_| true)
 }
@@ -48,7 +49,11 @@ pub(crate) fn query_some(
         return Box::pin(async { Vec::new() });
     };
     let view = Arc::clone(&cluster.view().borrow());
-    let others = view.members.iter();
+    let attendance = cluster.attendance();
+    let others = view
+        .members
+        .iter()
+        .filter(|member| member.state != MemberState::Lost || !attendance.is_removed(&member.id));
     let others =
         others.filter(|member| member.state != MemberState::Gone && is_selected(&member.id));
     let others: Vec<_> =

@@ -176,6 +176,8 @@ async fn commands_only_warn_of_a_lost_member_that_dns_no_longer_lists() {
     dns.set_a("tier.test", addresses[..2].to_vec(), 1);
     wait_for_third(&tier, |member| member["removed"] == true).await;
     wait_for_problem(&tier, "instance_lost", "warn").await;
+    let listed = String::from_utf8(tier.output(0, &["clients"]).await.stdout).unwrap();
+    assert!(!listed.contains("lb-2"), "{listed}");
     let commands = immediate(&broker).into_iter().map(|line| line.replace("5s", "1m"));
     for command in commands {
         check(&tier, &[command], 0).await;

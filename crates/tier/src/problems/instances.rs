@@ -11,6 +11,9 @@ const SETTLING_S: u64 = 10;
 /// A member that is lost for less time may only have stalled, with all its clients still connected.
 const LOST_S: u64 = 5;
 
+/// A container that crashes leaves DNS at once, so a removal can be news. Later, nothing is left to do about it.
+const REMOVED_SHOWN_S: u64 = 60;
+
 /// Wall clocks that differ by more make it hard to compare logs. Members that differ by far more do not understand each other.
 const SKEW_MS: u64 = 2000;
 
@@ -115,7 +118,7 @@ fn losses(members: &[&MemberFacts]) -> [Option<Problem>; 2] {
         cause: ProblemCause::InstanceLost,
         level: Severity::Warn,
         says: ("was removed without a planned stop", "were removed without a planned stop"),
-        advice: "nothing is left to do; a stop by SIGTERM would have held the wills of its clients",
+        advice: "unless you have removed it, look why it has ended; a stop by SIGTERM would have held the wills of its clients",
     };
     [(lost, false), (removed, true)].map(|(wording, is_removed)| {
         let is_meant = |(name, for_s): &&(String, u64)| {
@@ -123,6 +126,7 @@ fn losses(members: &[&MemberFacts]) -> [Option<Problem>; 2] {
             let is_running = members.iter().any(|member| member.name == *name)
                 || is_named(members, |tier| &tier.other_keys, name);
             *for_s >= LOST_S
+                && (!is_removed || *for_s < REMOVED_SHOWN_S)
                 && !is_running
                 && is_named(members, |tier| &tier.removed, name) == is_removed
         };

@@ -52,6 +52,15 @@ pub(super) const MEMBERSHIP: &[Incident] = &[
         &[(C::InstanceLost, Warn, "instance lb-3 was removed")],
     ),
     incident(
+        "that was a minute ago",
+        |tier| {
+            tier.pop();
+            tier[0].tier.lost.push(("lb-3".into(), 60));
+            tier[1].tier.removed.push("lb-3".into());
+        },
+        &[],
+    ),
+    incident(
         "an instance receives nothing",
         |tier| {
             tier.pop();
