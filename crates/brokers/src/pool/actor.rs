@@ -6,10 +6,11 @@ use std::time::Instant;
 use tidegate_runtime::timers;
 use tidegate_tier::balance::EndpointTraffic;
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::event::PoolEvent;
+use tidegate_tier::event::{ConnectFailure, PoolEvent, without_proxy_hint};
 use tidegate_tier::health::pool_state::{
     Effects, Notice, PoolState, PoolStateSettings, Transition,
 };
+use tidegate_tier::health::service::SettingsProof;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -169,6 +170,18 @@ impl Actor {
         );
     }
 
+    /// Brokers that serve clients with the present settings do not fail for the PROXY header. Without an endpoint, it is about all.
+    fn hint(&self, endpoint: Option<EndpointId>, failure: ConnectFailure) -> String {
+        let has_clients = self.pool.report().iter().any(|one| {
+            endpoint.is_none_or(|id| id == one.view.id()) && one.traffic.own > one.traffic.pending
+        });
+        if has_clients && self.pool.settings_proof() == SettingsProof::Accepted {
+            without_proxy_hint(failure.hint())
+        } else {
+            failure.hint().to_owned()
+        }
+    }
+
     fn handle_notice(&self, notice: Notice) {
         let pool = self.pool.name();
         match notice {
@@ -199,7 +212,7 @@ impl Actor {
                 endpoint = of(endpoint),
                 attempts,
                 last = last.to_string(),
-                hint = last.hint(),
+                hint = self.hint(endpoint, last),
                 "no client gets through: all attempts since the last success failed"
             ),
             Notice::ClientsConnectAgain { endpoint } => {

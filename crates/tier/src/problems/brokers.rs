@@ -1,14 +1,16 @@
 //! The problems of pools and their brokers.
 //!
-//! What stops a whole pool is its only problem. And one node that hangs makes the others of its cluster slow or busy (EMQX locks client ids
-//! on all nodes), so in its first minutes, nothing weaker is held against the others.
+//! What stops a whole pool hides the faults of single brokers, except that one is down. And one node that hangs makes the others of its
+//! cluster slow or busy (EMQX locks client ids on all nodes), so in its first minutes, nothing weaker is held against the others.
 
 use super::broker::{BrokerFault, TierBroker, grouped, take_faults};
 use super::clients::are_too_many_to_be_retired;
+use super::down::{self, RestOfPool};
 use super::facts::{BrokerCondition, ClientFailures, MemberFacts, PoolCondition};
 use super::problem::{Problem, ProblemCause, Severity, is_young};
 use super::storm::{self, WAITING_MIN};
 use super::wording::{at_least, distinct, examples, sentence};
+use crate::event::without_proxy_hint;
 use crate::health::failure_kind::FailureKind;
 use crate::health::service::SettingsProof;
 use crate::health::snapshot::EndpointState;
@@ -94,46 +96,26 @@ impl<'f> TierPool<'f> {
     }
 
     fn problems_in_service(&self) -> Vec<Problem> {
-        let down = self.faults(TierBroker::down);
+        let mut down = self.faults(TierBroker::down);
         let hangs = down.iter().any(|fault| fault.broker.may_hang() && is_young(fault.for_s));
-        if let Some(blocked) = self.blocked().filter(|_| !hangs || self.is_all_out(&down)) {
-            return [Some(blocked), self.logins_time_out()].into_iter().flatten().collect();
+        let blocked = self.blocked();
+        let rest = RestOfPool {
+            serves: blocked.is_none() && !self.is_all_out(&down),
+            may_wait: blocked.is_some() && hangs && !self.is_all_out(&down),
+            is_split: self.views.iter().any(|(_, pool)| pool.split.is_some()),
+        };
+        if let Some(blocked) = blocked.filter(|_| !hangs || self.is_all_out(&down)) {
+            down.retain(|fault| fault.broker.has(EndpointState::Down));
+            let found = [Some(down::as_cause_of(blocked, &down)), self.logins_time_out()];
+            return found.into_iter().flatten().chain(down::problems(down, rest)).collect();
         }
-        let mut found = vec![self.down(&down), self.logins_refused(), self.full(), self.storm()];
-        found.push(self.logins_time_out());
+        let mut found =
+            vec![self.logins_refused(), self.full(), self.storm(), self.logins_time_out()];
         if !hangs {
             found.extend(self.weaknesses());
         }
         found.extend([self.on_backup(), self.vanished()]);
-        found.into_iter().flatten().collect()
-    }
-
-    /// A broker that has never been up has had no clients to cut. DNS lists a new one before it listens.
-    fn down(&self, down: &[BrokerFault<'_>]) -> Option<Problem> {
-        let has_cut_clients = down.iter().any(|fault| !fault.broker.was_never_up());
-        let others = if down.len() == self.brokers.len() {
-            ""
-        } else if down.iter().any(|fault| fault.broker.has(EndpointState::HalfOpen)) {
-            "; most new clients go to the others"
-        } else {
-            "; new clients go to the others"
-        };
-        let remedy = if down.iter().all(|fault| fault.broker.fails_as(FailureKind::NotListening)) {
-            if has_cut_clients { "start it" } else { "start it, unless it is starting" }
-        } else if self.views.iter().any(|(_, pool)| pool.split.is_some())
-            && !down.iter().any(|fault| fault.broker.has(EndpointState::Down))
-        {
-            "mend the split first, because a healthy node may wait for the other side before it answers"
-        } else {
-            "look at its host and at the network between"
-        };
-        let says = if down.iter().all(|fault| fault.broker.has(EndpointState::Down)) {
-            ("is down", "are down")
-        } else {
-            ("fails all clients", "fail all clients")
-        };
-        let level = Severity::error_if(has_cut_clients);
-        grouped((ProblemCause::BrokerDown, level), down, says, &format!("{remedy}{others}"))
+        found.into_iter().flatten().chain(down::problems(down, rest)).collect()
     }
 
     /// What is wrong with the brokers that are not down. Each is named for its first fault only.
@@ -319,7 +301,12 @@ impl<'f> TierPool<'f> {
         } else {
             let text =
                 format!("no client gets through to a broker of pool {name}: {last}{consequence}");
-            Problem::new(ProblemCause::PoolBlocked, level, text, &failures.hint)
+            let hint = if self.has_connections() && proof == SettingsProof::Accepted {
+                &without_proxy_hint(&failures.hint)
+            } else {
+                &failures.hint
+            };
+            Problem::new(ProblemCause::PoolBlocked, level, text, hint)
         };
         Some(problem.seen_by(self.members()).lasting(Some(failures.for_s)))
     }

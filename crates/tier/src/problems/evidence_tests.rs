@@ -215,11 +215,7 @@ pub(super) const EVIDENCE: &[Incident] = &[
             brokers(tier, &[0], dead);
             brokers(tier, &[1], |broker| out(broker, Down, "connect timed out"));
         },
-        &[(
-            C::BrokerDown,
-            Error,
-            "2 brokers are down (10.0.0.1:1883, 10.0.0.2:1883); 10.0.0.1:1883: connect refused",
-        )],
+        &[(C::BrokerDown, Error, "broker 10.0.0.2:1883 is down: connect timed out"), BROKER_DOWN],
     ),
 ];
 
@@ -243,4 +239,66 @@ fn the_remedy_for_a_broker_does_not_depend_on_the_words_of_its_reason() {
     assert!(diagnose(&tier)[0].advice.starts_with("look at its host"));
     brokers(&mut tier, &[0], dead);
     assert!(diagnose(&tier)[0].advice.starts_with("start it"));
+}
+
+#[test]
+fn a_broker_that_is_down_is_named_as_such_whatever_the_others_do() {
+    let conducts: [fn(&mut BrokerCondition); 5] =
+        [|_| {}, dead, failing, hung, |broker| refusing(broker, 50)];
+    for (second, third) in conducts.into_iter().flat_map(|one| conducts.map(|other| (one, other))) {
+        for for_s in [8, 600] {
+            let mut tier = healthy();
+            brokers(&mut tier, &[0], |broker| {
+                out(broker, Down, "connect timed out");
+                broker.for_s = for_s;
+            });
+            brokers(&mut tier, &[1], second);
+            brokers(&mut tier, &[2], third);
+            let found = diagnose(&tier);
+            assert!(
+                found.iter().any(|one| one.text.starts_with("broker 10.0.0.1:1883 is down")),
+                "{found:#?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_blocked_pool_points_to_the_dead_host_and_not_to_settings_that_have_worked() {
+    let mut tier = healthy();
+    brokers(&mut tier, &[0], |broker| out(broker, Down, "connect timed out"));
+    brokers(&mut tier, &[1, 2], hung);
+    let hint = crate::event::ConnectFailure::ConnackTimeout.hint().to_owned();
+    tier[0].pools[0].blocked =
+        Some(ClientFailures { hint, for_s: 12, ..ClientFailures::default() });
+    for (proof, asks) in [(SettingsProof::Accepted, false), (SettingsProof::Doubted, true)] {
+        for member in &mut tier {
+            member.pools[0].proof = proof;
+        }
+        let found = diagnose(&tier);
+        assert!(found[0].advice.contains("waiting for 10.0.0.1:1883"), "{found:#?}");
+        assert_eq!(found[0].advice.contains("proxy_protocol"), asks);
+        assert!(!found[1].advice.contains("empty"), "{found:#?}");
+    }
+}
+
+#[test]
+fn a_hung_and_an_overloaded_broker_each_get_their_own_advice() {
+    let mut tier = healthy();
+    brokers(&mut tier, &[0, 1], hung);
+    brokers(&mut tier, &[1], |broker| {
+        broker.failing.as_mut().unwrap().kind = FailureKind::ClosesAfterConnect;
+    });
+    let found = diagnose(&tier);
+    assert!(found[0].advice.contains("50 clients are still connected"), "{found:#?}");
+    assert!(found[1].advice.contains("overload protection"), "{found:#?}");
+}
+
+#[test]
+fn nobody_is_advised_to_move_clients_while_the_other_brokers_wait_for_a_dead_one() {
+    let mut tier = healthy();
+    brokers(&mut tier, &[0], |broker| out(broker, Down, "connect timed out"));
+    brokers(&mut tier, &[1, 2], failing);
+    let advice = diagnose(&tier).remove(0).advice;
+    assert!(advice.contains("may be waiting") && !advice.contains("empty"), "{advice}");
 }

@@ -7,6 +7,7 @@
 mod broker;
 mod brokers;
 mod clients;
+mod down;
 pub mod facts;
 mod instances;
 mod onsets;

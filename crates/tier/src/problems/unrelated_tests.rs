@@ -35,7 +35,10 @@ pub(super) const UNRELATED: &[Incident] = &[
             brokers(tier, &[0], |broker| broker.for_s = 200_000);
             brokers(tier, &[1, 2], failing);
         },
-        &[(C::PoolBlocked, Error, "no client gets through")],
+        &[
+            (C::PoolBlocked, Error, "no client gets through"),
+            (C::BrokerDown, Error, "broker 10.0.0.1:1883 is down"),
+        ],
     ),
     incident(
         "a hint, and an earlier release without brokers",
