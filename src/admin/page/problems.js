@@ -22,7 +22,7 @@ const ownProblems = ready =>
 const silentOnes = members => members.filter(reply => !reply.answered).map(reply => reply.member);
 
 // Text between backquotes is a command.
-const prose = text => beginning(text, 300).split("`").map((part, index) => part && (index % 2 ? code(visible(part)) : foreign(part)));
+const prose = text => beginning(text, 500).split("`").map((part, index) => part && (index % 2 ? code(visible(part)) : foreign(part)));
 const showProblem = problem => {
   const isError = problem.level === "error", target = SECTIONS[problem.section];
   const facts = [problem.instance && "seen by " + problem.instance, problem.for_s !== null && "for " + span(problem.for_s)];

@@ -111,7 +111,7 @@ async fn query_all(
                 Ok(status) if status["process"] == "rebalance" => EvacuationKind::Rebalance,
                 Ok(_) => EvacuationKind::Unknown("it names no evacuation".to_owned()),
                 Err(error @ ProbeError::Unauthorized(_)) => EvacuationKind::Unknown(format!(
-                    "{error}, or the key lacks the scope cluster_operations"
+                    "{error}, or the key lacks the scope cluster_operations (from EMQX 6.0.3)"
                 )),
                 Err(error) => EvacuationKind::Unknown(error.to_string()),
             };

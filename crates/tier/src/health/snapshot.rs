@@ -2,7 +2,7 @@
 
 use crate::balance::Eligibility;
 use crate::endpoint::{BrokerName, EndpointId, Target};
-use crate::event::ConnectFailure;
+use crate::event::{ConnectFailure, is_evacuation};
 use crate::health::failure_kind::FailureKind;
 use crate::health::routing::{ProbeObstacle, RoutingVerdict};
 use crate::health::slowness::ShareFactor;
@@ -38,7 +38,9 @@ impl PoolSnapshot {
         let views = self.endpoints.iter();
         let open = views
             .filter(|view| !matches!(view.state, EndpointState::Draining | EndpointState::Full));
-        open.filter_map(|view| Some((view, *self.routing.obstacles.get(&view.id())?)))
+        let found = open.filter_map(|view| Some((view, *self.routing.obstacles.get(&view.id())?)));
+        // A refusal from an evacuation stands until the probe's next round, when the broker is long up again.
+        found.filter(|(_, obstacle)| !matches!(obstacle, ProbeObstacle::Unavailable(code) if is_evacuation(*code)))
     }
 }
 

@@ -11,6 +11,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tidegate_wire::mqtt::code_description;
 
+/// Connections with one client id close each other, find that id locked, or inherit each other's subscriptions.
+const SHARED_ID: &str = "each connection of the probe needs a client id of its own, which EMQX's use_username_as_clientid takes away; there, give \
+                         the probe no username, or remove health.routing";
+
 /// What the routing probe of one member has found in one pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -52,7 +56,7 @@ impl RoutingFinding {
                     sides.len(),
                     examples(&sides)
                 ),
-                advice: "mend the brokers' cluster; all groups still get clients. If the brokers are independent on purpose, remove \
+                advice: "fix the brokers' cluster; all groups still get clients. If the brokers are independent on purpose, remove \
                          health.routing"
                     .to_owned(),
                 is_harmful: clients.iter().filter(|count| **count > 0).count() > 1,
@@ -69,7 +73,7 @@ impl RoutingFinding {
         let (outside, inside) = (listed(pool, cut_off), listed(pool, cluster));
         Some(Self {
             text: format!("{outside} {verb} not exchange messages with {inside} {since}; {harm}"),
-            advice: "mend the brokers' cluster; new clients go to the other brokers. `tidegate empty` or health.routing.empty_after \
+            advice: "fix the brokers' cluster; new clients go to the other brokers. `tidegate empty` or health.routing.empty_after \
                      moves the connected ones, without their sessions"
                 .to_owned(),
             broker: cut_off.first().map(ToString::to_string),
@@ -94,18 +98,17 @@ impl RoutingFinding {
             ProbeObstacle::Publish => ("its messages are dropped".to_owned(), rule),
             ProbeObstacle::ForeignMessages => (
                 "it gets messages that it has not subscribed to".to_owned(),
-                "keep the probe's account out of automatic subscriptions; the probe tries again in an hour".to_owned(),
+                format!(
+                    "keep the probe's account out of automatic subscriptions; also, {SHARED_ID}; the probe tries again in an hour"
+                ),
             ),
             ProbeObstacle::Unavailable(code) => (
                 format!("its CONNECT is refused ({})", code_description(code)),
-                "look at the broker's limits and its log".to_owned(),
+                format!("look at the broker's limits and its log; also, {SHARED_ID}"),
             ),
-            ProbeObstacle::Closed => (
-                "its connection is closed before a round is over".to_owned(),
-                "each connection of the probe needs a client id of its own, which EMQX's use_username_as_clientid takes away; there, give \
-                 the probe no username, or remove health.routing"
-                    .to_owned(),
-            ),
+            ProbeObstacle::Closed => {
+                ("its connection is closed before a round is over".to_owned(), SHARED_ID.to_owned())
+            }
             ProbeObstacle::Unanswered => {
                 ("it completes no round".to_owned(), "look whether the broker hangs".to_owned())
             }
@@ -246,6 +249,20 @@ mod tests {
         assert!(finding.text.starts_with("broker emqx-2 does not allow"), "{finding:?}");
         assert!(finding.advice.contains("publish and subscribe to tidegate/probe/#"));
         assert!(!finding.is_harmful);
+    }
+
+    #[test]
+    fn a_busy_broker_may_have_locked_the_id_and_an_evacuation_is_no_obstacle() {
+        for (code, expected) in [(0x89, Some(true)), (0x9c, None)] {
+            let pool = pool(|verdict| {
+                verdict.obstacles = [(id(2), ProbeObstacle::Unavailable(code))].into();
+            });
+            let finding = RoutingFinding::of_obstacle(&pool, "probe");
+            assert_eq!(
+                finding.map(|one| one.advice.contains("use_username_as_clientid")),
+                expected
+            );
+        }
     }
 
     #[test]
