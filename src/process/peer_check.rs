@@ -29,7 +29,7 @@ pub fn check_peers(config: &Config) -> Vec<HostFinding> {
             Ok(found) => addrs.extend(found),
             Err(error) => findings.push(HostFinding {
                 description: format!("cluster.seeds: {seed}: {error}"),
-                advice: Some("mend the name, or its name server".to_owned()),
+                advice: Some("fix the name, or its name server".to_owned()),
             }),
         }
     }
@@ -44,7 +44,7 @@ pub fn check_peers(config: &Config) -> Vec<HostFinding> {
         }
         Err(error) => findings.push(HostFinding {
             description: Chain(&error).to_string(),
-            advice: Some("mend cluster.bind, or the host's addresses".to_owned()),
+            advice: Some("fix cluster.bind, or the host's addresses".to_owned()),
         }),
     }
     findings

@@ -114,10 +114,11 @@ async fn an_undrain_of_what_is_not_drained_fails_by_name() {
 
     // An order takes effect before the next one.
     for _ in 0..5 {
-        let drained = (Some(0), format!("{one} drains in brokers\n"), String::new());
+        let drained = (Some(0), format!("{one} is draining in pool brokers\n"), String::new());
         assert_eq!(run_cli(rig.admin(), &["drain", &one]), drained);
         assert_eq!(run_cli(rig.admin(), &["drain", &one]), drained, "said twice");
-        let back = (Some(0), format!("{one} is no longer drained in brokers\n"), String::new());
+        let back =
+            (Some(0), format!("{one} is no longer drained in pool brokers\n"), String::new());
         assert_eq!(run_cli(rig.admin(), &["undrain", &one]), back);
         assert_eq!(run_cli(rig.admin(), &["undrain", &one]).0, Some(1), "once");
     }
@@ -192,7 +193,7 @@ async fn drain_waits_until_no_connection_is_left_or_the_timeout() {
     let (code, stdout, error) = run_cli(rig.admin(), &args);
     assert_eq!(code, Some(1), "{stdout}");
     assert!(
-        stdout.starts_with(&format!("{busy} drains in brokers\nwarning: this stays")),
+        stdout.starts_with(&format!("{busy} is draining in pool brokers\nwarning: this stays")),
         "{stdout}"
     );
     assert!(stdout.ends_with(&format!("\n1 connection left on {busy}\n")), "{stdout}");

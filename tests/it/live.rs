@@ -124,9 +124,9 @@ async fn a_weight_and_a_limit_of_an_operator_hold_everywhere_until_they_are_revo
     let (one, two) = (first.addr().to_string(), second.addr().to_string());
     let mut tier = Tier::start(&format!("endpoints = [\"{one}\", \"{two}\"]"), 2).await;
     let (good, output) = run_cli(&tier, 0, &["weight", &one, "3", "--reason", "new disk"]);
-    assert!(good && output == format!("{one} has weight 3 in brokers\n"), "{output}");
+    assert!(good && output == format!("{one} has weight 3 in pool brokers\n"), "{output}");
     let (good, output) = run_cli(&tier, 1, &["max", &two, "1", "--for", "1h"]);
-    assert!(good && output == format!("{two} has max 1 in brokers\n"), "{output}");
+    assert!(good && output == format!("{two} has max 1 in pool brokers\n"), "{output}");
     let shown =
         |index: usize, what: &str| run_cli(&tier, index, &["pools", "--json"]).1.contains(what);
     wait::until("a third member has both", || {

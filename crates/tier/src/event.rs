@@ -100,7 +100,7 @@ pub enum ProbeResult {
     Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 pub enum ConnectFailure {
-    /// TCP connect refused or unreachable.
+    /// TCP connection refused or unreachable.
     Refused,
     /// TCP connect took longer than `connect_timeout`.
     DialTimeout,
@@ -266,7 +266,7 @@ const fn is_full(status: u16) -> bool {
 impl fmt::Display for ConnectFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Refused => f.write_str("connect refused"),
+            Self::Refused => f.write_str("connection refused"),
             Self::DialTimeout => f.write_str("connect timed out"),
             Self::ClosedBeforeConnack | Self::ClosedUnread => f.write_str("closed before CONNACK"),
             Self::ConnackTimeout => f.write_str("no CONNACK in time"),
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn a_failure_has_a_description_and_a_hint() {
         for (failure, text, hint) in [
-            (ConnectFailure::Refused, "connect refused", "run on that port"),
+            (ConnectFailure::Refused, "connection refused", "run on that port"),
             (ConnectFailure::DialTimeout, "connect timed out", "reachable"),
             (
                 ConnectFailure::ClosedBeforeConnack,

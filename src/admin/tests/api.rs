@@ -285,7 +285,10 @@ fn the_client_works_against_the_server() {
         force: true,
     };
     let output = drain_lines(&client.order(&order).unwrap().view().unwrap());
-    assert!(output.starts_with("[::1]:1883 drains in emqx\nwarning: no other broker"), "{output}");
+    assert!(
+        output.starts_with("[::1]:1883 is draining in pool emqx\nwarning: no other broker"),
+        "{output}"
+    );
     let back = OrderRequest {
         pool: None,
         action: EndpointOverride::Drain,

@@ -49,6 +49,11 @@ pub(crate) fn milliseconds(ms: f64) -> String {
     if ms < 1.0 { "<1 ms".to_owned() } else { format!("{ms:.0} ms") }
 }
 
+/// An age that is usually below a second, and can be hours.
+pub(crate) fn age(ms: u64) -> String {
+    if ms < 10_000 { format!("{ms} ms") } else { span(ms / 1000) }
+}
+
 /// A duration in its two largest units.
 pub(crate) fn span(seconds: u64) -> String {
     let (days, hours) = (seconds / 86_400, seconds / 3_600 % 24);

@@ -69,8 +69,8 @@ mod tests {
                 "instance lb-1.old-40f1 is gone",
             ),
             (
-                r#"endpoint state changed pool="a" endpoint=10.0.0.1:1883 from="up" to="down" why="connect refused""#,
-                "broker 10.0.0.1:1883 is down: connect refused",
+                r#"endpoint state changed pool="a" endpoint=10.0.0.1:1883 from="up" to="down" why="connection refused""#,
+                "broker 10.0.0.1:1883 is down: connection refused",
             ),
             (
                 r#"operator changed an endpoint endpoint=10.0.0.1:1883 what="drain" empties=true"#,

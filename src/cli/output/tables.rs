@@ -1,6 +1,8 @@
 //! The output of the commands about an instance, its pools and members, and operators' orders.
 
-use super::cell::{by_address, listed, milliseconds, optional, plain, rate, rounded, span, yes_no};
+use super::cell::{
+    age, by_address, listed, milliseconds, optional, plain, rate, rounded, span, yes_no,
+};
 use super::clients::closed_lines;
 use super::columns::{Columns, TableStyle, Width, labelled};
 use super::levelling::{fallback, uneven};
@@ -121,7 +123,7 @@ pub(crate) fn members_table(response: &MembersView, style: impl Into<TableStyle>
             ">CONNECTIONS",
             |one| if one.uncounted { "?".into() } else { plain(&one.connections) },
         )
-        .column(">AGE", |one| format!("{} ms", one.record_age_ms))
+        .column(">AGE", |one| age(one.record_age_ms))
         .column("VERSION", |one| plain(&one.version))
         // The commit distinguishes builds of the same version.
         .if_different("COMMIT", |one| plain(&one.commit))
@@ -211,7 +213,7 @@ pub(crate) fn status_table(status: &StatusView, problems: &[ProblemView]) -> Str
         ("connections", plain(&status.connections)),
         ("limit", plain(&status.connections_limit)),
         ("joined", plain(&status.joined)),
-        ("members", plain(&status.members)),
+        ("instances", plain(&status.members)),
         ("pools", plain(&status.pools)),
         ("config", plain(&status.config_fingerprint)),
     ];
@@ -273,7 +275,7 @@ pub(crate) fn drain_lines(response: &OrderView) -> String {
     // Builds without weights and limits have only the field `drain`.
     let on = response.drain.unwrap_or(response.on);
     let summary = match (order_or_drain(&response.order).as_str(), on) {
-        ("drain", true) => "drains".to_owned(),
+        ("drain", true) => "is draining".to_owned(),
         ("drain", false) => "is no longer drained".to_owned(),
         (order, true) => format!("has {order}"),
         (order, false) => {
@@ -281,7 +283,9 @@ pub(crate) fn drain_lines(response: &OrderView) -> String {
             format!("has its {name} of the configuration again")
         }
     };
-    let line = format!("{} {summary} in {}\n", plain(&response.endpoint), listed(&response.pools));
+    let pools = if response.pools.len() == 1 { "pool" } else { "pools" };
+    let line =
+        format!("{} {summary} in {pools} {}\n", plain(&response.endpoint), listed(&response.pools));
     line + &warning_lines(&response.warnings) + &not_stored(response.not_stored.as_deref())
 }
 
@@ -531,11 +535,11 @@ mod tests {
                              "warnings": ["the last one"] });
         assert_eq!(
             drain_lines(&view(&response)),
-            "10.0.0.9:1883 drains in emqx, other\nwarning: the last one\n"
+            "10.0.0.9:1883 is draining in pools emqx, other\nwarning: the last one\n"
         );
-        for (drain, summary) in [(true, "drains"), (false, "is no longer drained")] {
+        for (drain, summary) in [(true, "is draining"), (false, "is no longer drained")] {
             let old = json!({ "endpoint": "10.0.0.9:1883", "drain": drain, "pools": ["emqx"] });
-            assert_eq!(drain_lines(&view(&old)), format!("10.0.0.9:1883 {summary} in emqx\n"));
+            assert_eq!(drain_lines(&view(&old)), format!("10.0.0.9:1883 {summary} in pool emqx\n"));
         }
     }
 

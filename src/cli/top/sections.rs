@@ -465,8 +465,8 @@ mod tests {
         let events = [
             ("info", "order written endpoint=b what=drain on=false"),
             ("info", r#"operator changed an endpoint endpoint=b what="undrain""#),
-            ("info", r#"broker state changed endpoint=b to="down" why="connect refused""#),
-            ("warn", r#"problem text="broker b is down: connect refused""#),
+            ("info", r#"broker state changed endpoint=b to="down" why="connection refused""#),
+            ("warn", r#"problem text="broker b is down: connection refused""#),
         ]
         .map(|(level, text)| EventView {
             event: Event { level: level.into(), text: text.into(), ..Event::default() },
@@ -476,7 +476,7 @@ mod tests {
         let rows: Vec<_> = groups.iter().map(|group| (group.level, &*group.sentence)).collect();
         assert_eq!(
             rows,
-            [("info", "operator: undrain b"), ("warn", "broker b is down: connect refused")]
+            [("info", "operator: undrain b"), ("warn", "broker b is down: connection refused")]
         );
     }
 }

@@ -407,7 +407,7 @@ mod tests {
         assert!(why.contains("dashboard.listeners.http.bind"), "{why}");
         let target = self::target(closed_port());
         let result = probe(&target, closed, &deadline).await;
-        assert_eq!(result.unwrap_err().to_string(), "connect refused");
+        assert_eq!(result.unwrap_err().to_string(), "connection refused");
         assert!(closed_api(u16::MAX, u16::MAX).len() <= REASON_BYTES_MAX);
 
         let fake = FakeEndpoint::bind().await;
@@ -415,7 +415,7 @@ mod tests {
         let target = self::target(closed_port());
         let (_, result) =
             tokio::join!(fake.serve(is_complete, reply), probe(&target, http_probe, &deadline));
-        assert_eq!(result.unwrap_err().to_string(), "connect refused");
+        assert_eq!(result.unwrap_err().to_string(), "connection refused");
     }
 
     #[tokio::test]

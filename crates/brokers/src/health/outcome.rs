@@ -28,7 +28,7 @@ pub(super) enum ProbeError {
     /// The deadline of the whole probe passed during this step.
     #[error("{step} timed out after {timeout:?}")]
     TimedOut { step: &'static str, timeout: Duration },
-    #[error("connect refused")]
+    #[error("connection refused")]
     Refused,
     /// The endpoint or the network failed during this step.
     #[error("{step} {what}")]

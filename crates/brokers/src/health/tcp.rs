@@ -89,6 +89,6 @@ mod tests {
     #[tokio::test]
     async fn a_closed_port_is_refused() {
         let result = probe(closed_port(), ProxyHeader::None, &long_deadline()).await;
-        assert_eq!(result.unwrap_err().to_string(), "connect refused");
+        assert_eq!(result.unwrap_err().to_string(), "connection refused");
     }
 }

@@ -162,7 +162,7 @@ impl EndpointSnapshot {
             && !matches!(self.eligibility(), Eligibility::Closed)
     }
 
-    /// Why it is in its state, and for how long: "for 3 min: connect refused", "for another 32 s: ...". Empty for an endpoint that is up
+    /// Why it is in its state, and for how long: "for 3 min: connection refused", "for another 32 s: ...". Empty for an endpoint that is up
     /// and does not fail.
     pub fn explain(&self, now: Instant) -> String {
         let for_how_long = |since: Instant| HumanDuration(now.saturating_duration_since(since));
@@ -289,14 +289,14 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let target = Target::plain(crate::fixtures::endpoint(1));
         let mut view = EndpointSnapshot::new(target, EndpointState::Down, start);
-        view.why = "connect refused".to_owned();
-        assert_eq!(view.explain(at(0)), "for 0 s: connect refused");
-        assert_eq!(view.explain(at(200)), "for 3 min: connect refused");
+        view.why = "connection refused".to_owned();
+        assert_eq!(view.explain(at(0)), "for 0 s: connection refused");
+        assert_eq!(view.explain(at(200)), "for 3 min: connection refused");
 
         view.state = EndpointState::Ejected;
         view.until = Some(at(40));
-        assert_eq!(view.explain(at(8)), "for another 32 s: connect refused");
-        assert_eq!(view.explain(at(41)), "for another 0 s: connect refused");
+        assert_eq!(view.explain(at(8)), "for another 32 s: connection refused");
+        assert_eq!(view.explain(at(41)), "for another 0 s: connection refused");
 
         view.state = EndpointState::Up;
         (view.until, view.why) = (None, String::new());

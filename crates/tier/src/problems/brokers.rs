@@ -163,7 +163,7 @@ impl<'f> TierPool<'f> {
         grouped(
             (ProblemCause::BrokerVanished, Severity::Warn),
             &faults,
-            ("is no longer in DNS", "are no longer in DNS"),
+            ("has left the pool", "have left the pool"),
             &self.advice_for_vanished(),
         )
     }

@@ -206,7 +206,7 @@ pub(super) const EVIDENCE: &[Incident] = &[
         &[(
             C::BrokerVanished,
             Warn,
-            "2 brokers are no longer in DNS (10.0.0.1:1883, 10.0.0.2:1883): 100 clients",
+            "2 brokers have left the pool (10.0.0.1:1883, 10.0.0.2:1883): 100 clients",
         )],
     ),
     incident(
@@ -229,7 +229,7 @@ fn an_instance_without_brokers_gives_no_reasons_for_those_that_only_others_use()
     let mut own = BrokerCondition { address: "10.0.0.1:1884".into(), ..BrokerCondition::default() };
     dead(&mut own);
     tier[0].pools[0].brokers.push(own);
-    assert_eq!(diagnose(&tier)[0].advice, "10.0.0.1:1884: connect refused");
+    assert_eq!(diagnose(&tier)[0].advice, "10.0.0.1:1884: connection refused");
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn out(broker: &mut BrokerCondition, state: EndpointState, why: &str) {
 }
 
 fn dead(broker: &mut BrokerCondition) {
-    out(broker, Down, "connect refused");
+    out(broker, Down, "connection refused");
     broker.failure = Some(FailureKind::NotListening);
 }
 
@@ -141,7 +141,7 @@ const fn incident(
 }
 
 const BROKER_DOWN: (ProblemCause, Severity, &str) =
-    (C::BrokerDown, Error, "broker 10.0.0.1:1883 is down: connect refused");
+    (C::BrokerDown, Error, "broker 10.0.0.1:1883 is down: connection refused");
 const HUNG: (ProblemCause, Severity, &str) =
     (C::BrokerDown, Error, "broker 10.0.0.1:1883 fails all clients: no CONNACK in time");
 const LOST: (ProblemCause, Severity, &str) = (C::InstanceLost, Error, "instance lb-3 is lost");
@@ -384,7 +384,7 @@ const OF_BROKERS: &[Incident] = &[
     incident(
         "one has left DNS",
         |tier| brokers(tier, &[0], |broker| out(broker, Vanished, "")),
-        &[(C::BrokerVanished, Warn, "broker 10.0.0.1:1883 is no longer in DNS: 50 clients")],
+        &[(C::BrokerVanished, Warn, "broker 10.0.0.1:1883 has left the pool: 50 clients")],
     ),
     incident(
         "DNS has never answered",

@@ -171,7 +171,7 @@ fn the_explanation_shows_the_rest_of_an_ejection_and_omits_a_finished_one() {
     assert!(why.starts_with(&format!("for 2 min: {on_trial}")), "{why}");
 
     let effects = fixture.fail(1, 1, ConnectFailure::Refused);
-    assert!(transitions(effects)[0].1.contains("failed on trial: connect refused"));
+    assert!(transitions(effects)[0].1.contains("failed on trial: connection refused"));
     fixture.advance(30);
     let up = fixture.lines(PoolEvent::TrialPassed(id(1)));
     assert_eq!(up, [("up", "a client got through on trial".to_owned())]);
@@ -283,10 +283,10 @@ fn the_lack_of_eligible_endpoints_and_its_end_are_reported_once() {
     fixture.down(1);
     assert_eq!(fixture.apply(PoolEvent::Drain(id(2), true)).notices, []);
     for _ in 0..2 {
-        let result = ProbeResult::Down("connect refused".into());
+        let result = ProbeResult::Down("connection refused".into());
         assert_eq!(fixture.probe(3, result).notices, []);
     }
-    let result = ProbeResult::Down("connect refused".into());
+    let result = ProbeResult::Down("connection refused".into());
     let nothing = Notice::NothingEligible("1 draining, 2 down".into());
     assert_eq!(fixture.probe(3, result.clone()).notices, [nothing]);
     assert_eq!(fixture.probe(3, result).notices, []);
@@ -306,7 +306,7 @@ fn the_use_of_a_last_resort_and_its_loss_are_reported() {
     let resort = Notice::LastResort("2 down".into());
     assert_eq!(fixture.probe(2, silent()).notices, [resort]);
     let nothing = Notice::NothingEligible("2 down".into());
-    let refused = || ProbeResult::Down("connect refused".into());
+    let refused = || ProbeResult::Down("connection refused".into());
     for _ in 0..2 {
         assert_eq!(fixture.probe(2, refused()).notices, [], "one stray answer");
     }
@@ -319,7 +319,7 @@ fn the_use_of_a_last_resort_and_its_loss_are_reported() {
 
 #[test]
 fn missing_brokers_are_not_reported_in_the_first_ten_seconds() {
-    let down = || ProbeResult::Down("connect refused".into());
+    let down = || ProbeResult::Down("connection refused".into());
     let mut fixture = Fixture::up(0);
     let started = fixture.now;
     fixture.resolve(1);
@@ -359,6 +359,6 @@ fn an_endpoint_whose_port_alone_is_open_is_a_last_resort_and_not_down() {
     let resort = Notice::LastResort("2 degraded".into());
     assert_eq!(fixture.probe(2, open()).notices, [resort]);
 
-    fixture.probe(1, ProbeResult::Down("connect refused".into()));
+    fixture.probe(1, ProbeResult::Down("connection refused".into()));
     assert_eq!(fixture.states(), ["down", "degraded"], "dead at once");
 }
