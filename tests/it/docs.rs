@@ -96,7 +96,7 @@ fn first_column(text: &str, heading: &str) -> BTreeSet<String> {
     rows(text, heading).iter().flat_map(|row| code_spans(row[0])).map(str::to_owned).collect()
 }
 
-/// Whether a page has the heading that a link refers to.
+/// Whether a page has the heading that a link refers to, or keeps the anchor of a renamed one.
 fn has_section(page: &Path, anchor: &str) -> bool {
     let anchor_of = |heading: &str| -> String {
         let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
@@ -105,6 +105,7 @@ fn has_section(page: &Path, anchor: &str) -> bool {
     let text = std::fs::read_to_string(page).unwrap();
     let mut headings = text.lines().filter_map(|line| line.strip_prefix('#'));
     headings.any(|line| anchor_of(line.trim_start_matches('#').trim()) == anchor)
+        || text.contains(&format!(r#"<a id="{anchor}"></a>"#))
 }
 
 fn assert_all(what: &str, missing: &[String]) {
