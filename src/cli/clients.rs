@@ -96,7 +96,7 @@ pub(super) struct KickArgs {
     /// Treat the argument as a client id, even if it looks like an address
     #[arg(long)]
     id: bool,
-    /// Maximum number of connections closed per second, on the whole tier [default: drain.rate, within admission]
+    /// Maximum number of connections closed per second, on the whole tier [default: drain.rate, capped by admission]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     #[command(flatten)]

@@ -11,8 +11,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Brokers, on the whole tier",
         &["drain", "empty", "undrain", "level", "weight", "max", "drains"],
     ),
-    ("Find a fault", &["log", "report"]),
-    ("This program", &["version", "help"]),
+    ("Troubleshoot", &["log", "report"]),
+    ("About", &["version", "help"]),
 ];
 
 const EXAMPLES: &str = "\
@@ -22,6 +22,8 @@ Examples:
   tidegate why meter-7            why does this client fail?
   tidegate empty 10.0.0.11:1883   move the clients off a broker before its maintenance
 
+TLS termination, mTLS, health checks, failover, sticky sessions, Last Will handling and
+zero-downtime upgrades are set in the configuration file: see docs/configuration.md.
 The guide begins at docs/guide/1-how-it-works.md.";
 
 /// Replaces the list of commands in the help of `program`.

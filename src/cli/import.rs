@@ -21,7 +21,7 @@ pub(super) struct ImportArgs {
     /// haproxy.cfg, nginx.conf, or the TCP services of ingress-nginx as YAML; several files of HAProxy are one configuration
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Write the address lists that the result needs into this folder, where the configuration file will be
+    /// Write the address lists that the result needs into this directory, where the configuration file will be
     #[arg(long, value_name = "FOLDER")]
     lists: Option<PathBuf>,
 }

@@ -33,13 +33,13 @@ pub(super) struct LevelArgs {
     /// Only show how many connections would move, and how long that takes
     #[arg(long)]
     dry_run: bool,
-    /// Move clients that belong to another pool by the current rules of their listener, and no others
+    /// Only move clients that their listener's rules now route to another pool
     #[arg(long)]
     rules: bool,
-    /// Level the instances and not the brokers
+    /// Rebalance the instances instead of the brokers
     #[arg(long, conflicts_with_all = ["pool", "rules"])]
     instances: bool,
-    /// Maximum number of connections closed per second, on the whole tier [default: level.rate of the pool, or drain.rate, within admission]
+    /// Maximum number of connections closed per second, on the whole tier [default: level.rate of the pool, or drain.rate, capped by admission]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     #[command(flatten)]

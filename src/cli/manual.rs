@@ -37,7 +37,7 @@ const MORE: [(&str, &[(&str, &str)]); 4] = [
     (
         "SIGNALS",
         &[
-            ("SIGTERM, SIGINT", "drain, then stop; a second one stops at once"),
+            ("SIGTERM, SIGINT", "graceful shutdown; a second signal stops at once"),
             ("SIGHUP", "reload the configuration, like tidegate reload"),
         ],
     ),

@@ -70,13 +70,13 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write configuration, keys and a trial certificate for one instance or a tier
+    /// Write configuration, keys and a test certificate for one instance or a tier
     Init(init::InitArgs),
-    /// Run an instance until SIGTERM
+    /// Run an instance; SIGTERM starts a graceful shutdown
     Run(FileArgs),
     /// Check a configuration file and list all errors in it
     Check(CheckArgs),
-    /// Print the configuration of HAProxy, NGINX or ingress-nginx as one of tidegate
+    /// Convert a configuration of HAProxy, NGINX or ingress-nginx, and print the result
     Import(import::ImportArgs),
     /// Generate a key that encrypts the gossip of a tier
     Keygen {
@@ -90,7 +90,7 @@ enum Command {
     /// Print completions for a shell
     #[command(hide = true)]
     Completions { shell: Shell },
-    /// Write the manual pages into an existing folder
+    /// Write the manual pages into an existing directory
     #[command(hide = true)]
     Man { folder: PathBuf },
 }
@@ -103,19 +103,19 @@ enum RemoteCommand {
     Status(remote::ViewArgs),
     /// Show problems, brokers, instances, events and the busiest clients, live
     Top(top::TopArgs),
-    /// Show the brokers of each pool, with their state and connections
+    /// Show the brokers of each pool, with their health and connections
     Pools(remote::PoolsArgs),
     /// Show the instances of the tier
     Members(remote::WideArgs),
-    /// Show the DNS records of a tier that is the name server for its clients' host name
+    /// Show the records of the built-in DNS failover
     Name(name::NameArgs),
-    /// Reload the configuration file of an instance or of all, and show what changed
+    /// Reload the configuration of one or all instances, and show what changed
     Reload(reload::ReloadArgs),
-    /// List the connections
+    /// List client connections
     Clients(clients::ClientsArgs),
     /// Show which broker a client is on and why, or how its last connection ended
     Why(clients::WhyArgs),
-    /// Close connections, at a limited rate
+    /// Disconnect clients, at a limited rate
     Kick(clients::KickArgs),
     /// Show recent events of the tier: instances, brokers, drains, reloads
     Events(clients::EventsArgs),
@@ -127,13 +127,13 @@ enum RemoteCommand {
     Undrain(orders::EndpointArgs),
     /// Drain a broker and move its clients to the others; then it can be stopped
     Empty(orders::EmptyArgs),
-    /// Move clients away from brokers or instances that have more than their share
+    /// Rebalance: move clients off brokers or instances that have more than their share
     Level(level::LevelArgs),
     /// Change the weight of a broker
     Weight(orders::SetArgs<65_535>),
     /// Change the connection limit of a broker
     Max(orders::SetArgs<CONNECTIONS_MAX>),
-    /// Show the drains, weights and limits that operators have set
+    /// Show the brokers' runtime overrides: drains, weights and limits
     Drains(remote::ViewArgs),
     /// Refuse clients from an address or range, and close their connections
     Ban(bans::BanArgs),

@@ -34,7 +34,7 @@ pub(super) struct DrainArgs {
 /// What to empty, and how fast.
 #[derive(Debug, Args)]
 pub(super) struct EmptyArgs {
-    /// Maximum number of connections closed per second, on the whole tier [default: drain.rate, within admission]
+    /// Maximum number of connections closed per second, on the whole tier [default: drain.rate, capped by admission]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Fail if connections are left after this time; the command can be repeated, from any instance

@@ -25,7 +25,7 @@ pub(super) struct ReloadArgs {
     /// Only show what would change
     #[arg(long)]
     check: bool,
-    /// For the reload of a systemd unit: reload the service, or replace its process if the program was upgraded
+    /// For systemd units: reload the service, or do a zero-downtime upgrade if the binary was replaced
     #[arg(long, conflicts_with_all = ["check", "all"])]
     service: bool,
     #[command(flatten)]

@@ -25,7 +25,7 @@ use tidegate_runtime::clock;
 /// Where to write, for which brokers and hosts.
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
-    /// Folder for the files; it is created if it is missing, and no file in it is overwritten
+    /// Directory for the files, created if missing; no file is overwritten
     #[arg(value_name = "DIR")]
     folder: PathBuf,
     /// A DNS name with the addresses of all brokers, or each broker, separated by commas
@@ -37,7 +37,7 @@ pub(super) struct InitArgs {
     /// The DNS name that clients will connect to, for the certificate and the DNS records
     #[arg(long, value_parser = host::dns_name)]
     name: Option<String>,
-    /// The brokers are EMQX nodes: probe them by their API, and add the settings that need a change in EMQX as comments
+    /// The brokers are EMQX nodes: use their API for health checks; settings that need a change in EMQX are commented out
     #[arg(long)]
     emqx: bool,
 }
