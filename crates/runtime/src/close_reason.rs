@@ -16,7 +16,7 @@ pub enum CloseReason {
     #[strum(message = "closed by the client")]
     #[strum(props(remedy = "nothing"))]
     ClientClosed,
-    /// The broker closed it: a client with the same id, a command, a limit.
+    /// The broker closed the connection, for example for a duplicate client id or a limit.
     #[strum(message = "closed by the broker")]
     #[strum(props(remedy = "If there are many: the broker's log."))]
     EndpointClosed,
@@ -52,7 +52,7 @@ pub enum CloseReason {
     #[strum(message = "its broker was down")]
     #[strum(props(remedy = "Check the broker's host."))]
     EndpointDown,
-    /// The instance is shutting down, or the pool was removed from the configuration.
+    /// The instance is in a graceful shutdown, or the pool was removed from the configuration.
     #[strum(message = "its instance was shut down")]
     #[strum(props(remedy = "nothing; the client reconnects elsewhere"))]
     Drained,
@@ -64,15 +64,15 @@ pub enum CloseReason {
     #[strum(message = "its broker was emptied by an operator, or by a setting of its pool")]
     #[strum(props(remedy = "nothing; the client reconnects to another broker"))]
     Emptied,
-    /// Its broker had more than its share of connections, or it belongs to another pool by now: see `tidegate level`.
+    /// A rebalance moved the client off a broker above its share, or to another pool: see `tidegate level`.
     #[strum(message = "moved to a broker with fewer clients")]
     #[strum(props(remedy = "nothing; the client reconnects to another broker"))]
     Levelled,
-    /// The instance ended before the drain was complete.
+    /// The instance exited before its graceful shutdown was complete.
     #[strum(message = "its instance ended")]
     #[strum(props(remedy = "Raise `drain.timeout` or `drain.rate`."))]
     Shutdown,
-    /// A fault in tidegate or in the system, never caused by a peer.
+    /// An error in tidegate or in the system, never caused by a peer.
     #[strum(message = "internal fault")]
     #[strum(props(remedy = "Report it, with the log around it."))]
     Internal,
@@ -92,7 +92,7 @@ pub enum CloseReason {
     #[strum(message = "not a WebSocket request for MQTT")]
     #[strum(props(remedy = "`error` in the log has the cause: path, origin, protocol."))]
     UpgradeRefused,
-    /// A balancer in front asked at `ws.health_path`.
+    /// A load balancer in front requested `ws.health_path`.
     #[strum(message = "health check of a balancer in front")]
     #[strum(props(remedy = "nothing"))]
     HealthCheck,
@@ -144,7 +144,7 @@ pub enum CloseReason {
     #[strum(message = "no broker answered as it should")]
     #[strum(props(remedy = "`tried` in the log names them, with what failed."))]
     ConnectFailed,
-    /// The broker refused the client, which got the broker's CONNACK. Or brokers that serve others closed after its CONNECT.
+    /// The broker refused the client, which got the broker's CONNACK. Or working brokers closed the connection after its CONNECT.
     #[strum(message = "the broker refused, often for a wrong password")]
     #[strum(props(remedy = "Check credentials and bans at the broker."))]
     ConnectRefused,
@@ -176,13 +176,13 @@ pub enum CloseReason {
     #[strum(message = "too many connections from this source")]
     #[strum(props(remedy = "Raise `source` of the listener if many clients share it."))]
     SourceLimit,
-    /// The listener has `max_connections` connections. Or the instance has, and this client had waited longest for its TLS handshake.
+    /// The listener has reached `max_connections`. Or the instance is full, and this client had waited longest for its TLS handshake.
     #[strum(message = "the listener or the instance is full")]
     #[strum(props(
         remedy = "Raise `max_connections` of the listener or of `limits`, or add instances."
     ))]
     ConnectionLimit,
-    /// The instance uses `limits.memory`.
+    /// The instance has reached `limits.memory`.
     #[strum(message = "the instance is short of memory")]
     #[strum(props(remedy = "Raise `limits.memory`, or add instances."))]
     MemoryLimit,

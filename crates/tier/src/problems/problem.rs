@@ -63,7 +63,7 @@ impl ProblemSection {
 pub enum ProblemCause {
     /// A pool has no broker that takes clients.
     NoBroker,
-    /// The brokers of a pool pass their probes, and fail all clients.
+    /// The brokers of a pool pass their health checks, but fail all clients.
     PoolBlocked,
     /// Brokers answer every CONNECT with a refusal.
     LoginsRefused,
@@ -73,23 +73,23 @@ pub enum ProblemCause {
     PoolFull,
     /// A certificate is not valid.
     CertificateInvalid,
-    /// An instance is at or near its limit of connections, or at that of its memory.
+    /// An instance is at or near its connection limit, or at its memory limit.
     InstanceFull,
     /// An instance cannot open connections to the brokers.
     LocalFailure,
     /// Brokers do not exchange messages with each other.
     BrokersSplit,
-    /// A job that moves clients is paused, because they do not get in elsewhere.
+    /// A job that moves clients is paused, because they cannot reconnect elsewhere.
     JobPaused,
     /// Brokers are down, or fail all clients while others work.
     BrokerDown,
-    /// Instances are silent.
+    /// Instances have stopped responding.
     InstanceLost,
     /// No instance is at the address of a seed.
     InstanceMissing,
     /// An instance sends to the others, and receives nothing from them.
     InstanceDeaf,
-    /// Two instances have one name.
+    /// Two instances have the same name.
     NameTaken,
     /// An instance has another gossip key.
     WrongKey,
@@ -99,11 +99,11 @@ pub enum ProblemCause {
     Alone,
     /// The other instances cannot connect to a listener of an instance.
     Unreachable,
-    /// An instance is left out of the tier's name by its configuration.
+    /// An instance's configuration excludes it from the built-in DNS failover.
     Unlisted,
     /// Some brokers are at a limit of their own.
     BrokerFull,
-    /// Brokers have opened their MQTT port, and not the API that is probed.
+    /// Brokers have opened their MQTT port, but not the API for health checks.
     BrokerStarting,
     /// Brokers fail some clients, or those of some instances.
     BrokerFails,
@@ -113,7 +113,7 @@ pub enum ProblemCause {
     BrokerSlow,
     /// The brokers of a pool cannot be looked up.
     Discovery,
-    /// Clients are refused for a reason of the tier: a limit, or brokers that failed them.
+    /// Clients are refused because of a limit or of failing brokers.
     ClientsUnserved,
     /// Clients wait for `admission`, for their TLS handshakes, or for the brokers' logins.
     Storm,
@@ -121,7 +121,7 @@ pub enum ProblemCause {
     ClientsRefused,
     /// Subscribers do not read.
     StalledSubscriber,
-    /// Two clients have one client id.
+    /// Two clients use the same client id.
     SharedClientId,
     /// Clients are disconnected again and again.
     ClientsDropped,
@@ -135,9 +135,9 @@ pub enum ProblemCause {
     RoutingProbeRefused,
     /// The brokers' API does not let tidegate ask about evacuations.
     ApiKeyRefused,
-    /// Orders cannot be saved.
+    /// Runtime overrides cannot be saved.
     OrdersUnsaved,
-    /// A configuration file is not in force.
+    /// A configuration file is not active.
     FileNotInForce,
     /// Instances have different pools.
     PoolsDiffer,
