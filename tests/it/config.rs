@@ -30,7 +30,7 @@ struct FakeEnvironment {
 impl FakeEnvironment {
     fn file(name: &str) -> Option<Vec<u8>> {
         let content = match name {
-            "admin.token" | "write.token" | "probe.password" | "world.token"
+            "admin.token" | "read.token" | "write.token" | "probe.password" | "world.token"
             | "writable.password" | "emqx.secret" => " admin-token\n".to_owned(),
             "emqx.token" => "key:admin-token\n".to_owned(),
             "empty.token" => " \n".to_owned(),

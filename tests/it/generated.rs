@@ -89,14 +89,14 @@ const CHOSEN: &str = "pools.NAME.discover";
 
 const REFERENCE: &str = "\
 #:schema ./tidegate.schema.json
-# Every configuration key of tidegate with its default. Generated from the program: change the declarations in src/config/resolve.
+# Every configuration key of tidegate with its default. Generated: change the declarations in src/config/resolve.
 #
 # A setting without \"#\" shows its default: removing the line changes nothing. \"#key = value\" is an example. Only the bind address of a
 # listener and the brokers of a pool have to be written; config/minimal.toml has nothing else.
 #
 # Durations are whole numbers with ms, s, m, h, d: \"250ms\", \"1m30s\". Sizes have B, KiB, MiB, GiB, or no unit for bytes. \"${NAME}\" in a
-# string is the environment variable NAME, \"$${\" a plain \"${\". Paths are relative to the folder of this file. `tidegate check -c FILE` names
-# all mistakes at once. Editors that read the first line (Even Better TOML, taplo, tombi) complete and explain the keys.
+# string is the environment variable NAME, \"$${\" a plain \"${\". Paths are relative to this file's directory. `tidegate check -c FILE` names
+# all errors at once. Editors that read the first line (Even Better TOML, taplo, tombi) complete and explain the keys.
 ";
 
 const PAGE: &str = "\
@@ -113,27 +113,27 @@ words of this page.
 const COMMON: [(&str, &str); 12] = [
     ("listeners.bind", "the address and port for clients: `\"0.0.0.0:1883\"`"),
     ("listeners.protocol", "`\"mqtt-ws\"` for [WebSocket](websocket.md)"),
-    ("listeners.tls.cert", "the file with the [certificate](certificates.md)"),
+    ("listeners.tls.cert", "the [certificate](certificates.md) file, for TLS termination"),
     ("listeners.tls.key", "the file with its key"),
     ("pools.NAME.discover", "the brokers' name in DNS: `\"dns+a://emqx.internal:1883\"`"),
     ("pools.NAME.endpoints", "their addresses instead: `[\"10.0.0.11:1883\"]`"),
     ("pools.NAME.proxy_protocol", "`\"v2\"` if the [brokers](emqx.md) expect clients' addresses"),
     (
         "pools.NAME.health.probe",
-        "`\"http\"` for EMQX, else `\"mqtt\"`, to notice brokers that hang",
+        "`\"http\"` for EMQX, else `\"mqtt\"`, so health checks notice hung brokers",
     ),
     ("cluster.seeds", "some instances of the [tier](tier.md): `[\"10.0.0.5:7946\"]`"),
     ("cluster.keys_file", "a file from `tidegate keygen`, the same on all instances"),
     ("admin.bind", "`\"0.0.0.0:9090\"` to reach status page and metrics from other hosts"),
-    ("admin.token_file", "the file with the token that this requires"),
+    ("admin.token_file", "the token file that this requires"),
 ];
 
 const SYNTAX: &str = "
 Durations are whole numbers with `ms`, `s`, `m`, `h` or `d`, such as `\"1m30s\"`; sizes have `B`, `KiB`, `MiB` or `GiB`. `\"${NAME}\"` in a string
-is an environment variable. Paths are relative to the folder of the file. `tidegate check FILE` reports all mistakes at once.
+is an environment variable. Paths are relative to the file's directory. `tidegate check FILE` reports all errors at once.
 
 All keys follow, the usual ones of each table first. This page, [the reference file](../config/tidegate.toml) and [its JSON Schema](../config/tidegate.schema.json) are
-generated from the program.
+generated from the source.
 ";
 
 /// A key with the keys of its table.

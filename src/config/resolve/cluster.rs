@@ -66,8 +66,8 @@ pub(super) fn cluster(table: &ConfigTable<'_>) -> Option<Settings> {
     let interval = table.key(
         "interval",
         duration(ms(20)..=s(10)).or(INTERVAL),
-        "Time between two gossip rounds, in which instances learn of each other. There is no reason to change it: instances that reach each \
-         other send their counts at once, and failures do not wait for these rounds either.",
+        "Time between two gossip rounds, in which instances learn of each other. It rarely matters: instances that reach each other \
+         exchange counts and detect failures without these rounds.",
     );
     if !table.has("seeds") && bind.ip().is_unspecified() && !table.has("advertise") {
         let message = "missing; with no seeds to find a route to and bind on every address, write the address that the other instances \

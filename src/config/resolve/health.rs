@@ -58,17 +58,18 @@ pub(super) fn health(
     let interval = table.key(
         "interval",
         duration(ms(50)..=s(HOUR)).or(default.interval),
-        "Time between two probes of a broker, with 10 % jitter. Lower it to notice failures sooner.",
+        "Time between health checks of a broker, with 10 % jitter. Lower it to notice failures sooner.",
     );
     let fast_interval = table.key(
         "fast_interval",
         duration(FAST_INTERVAL_MIN..=s(HOUR)).option("\"500ms\""),
-        "Time between two probes while the state of a broker is changing. At most interval. Default: a quarter of interval, at least 50ms.",
+        "Time between health checks while the state of a broker is changing. At most interval. Default: a quarter of interval, at least \
+         50ms.",
     );
     let timeout = table.key(
         "timeout",
         duration(ms(10)..=s(60)).or(default.timeout),
-        "Timeout of a probe as a whole. Raise it for distant brokers, and for RabbitMQ if it refuses the probe's login, which takes 3 s.",
+        "Timeout of a whole health check. Raise it for distant brokers.",
     );
     let fast_interval = fast_interval.unwrap_or_else(|| quarter(interval));
     table.show_default("fast_interval", format_duration(fast_interval));
@@ -100,13 +101,13 @@ fn thresholds(table: &ConfigTable<'_>, settings: &mut Settings) {
     settings.rise = table.key(
         "rise",
         integer(1..=100).or(settings.rise),
-        "Successful probes in a row until a broker that was down is used again. A new broker needs only one. After an outage of all \
-         brokers, so do those that come back at the same time as the first.",
+        "Consecutive successful health checks until a broker that was down is used again. One is enough for a new broker, and for the \
+         first brokers to return after an outage of all.",
     );
     settings.fall = table.key(
         "fall",
         integer(1..=100).or(settings.fall),
-        "Failed probes in a row until a broker is down. Raise it on networks that lose packets.",
+        "Consecutive failed health checks until a broker is down. Raise it on networks that lose packets.",
     );
     settings.shared = table.key(
         "shared",
@@ -157,9 +158,8 @@ fn probe(table: &ConfigTable<'_>, instance_name: &str) -> (Probe, MqttLogin) {
     let kind = table.key(
         "probe",
         word(&PROBES).unless_wrong(ProbeKind::Tcp),
-        "How a broker shows that it is up. \"tcp\": it accepts a connection, which a broker that hangs does, too. \"mqtt\": it answers \
-         a CONNECT with a CONNACK. With flapping_detect, EMQX bans a probe that connects too often; then \
-         set interval to 5s or more. \"http\": it answers a GET request, the best probe for EMQX.",
+        "Type of health check. \"tcp\": the broker must accept a connection, which even a hung broker does. \"mqtt\": it must answer a \
+         CONNECT. \"http\": it must answer a GET request, which is best for EMQX (docs/emqx.md).",
     );
     // Both are read for every probe, so that a key of another probe is known and named as such.
     let http = http(&ProbeKeys { table, owner: ProbeKind::Http, kind });
@@ -209,8 +209,7 @@ fn http(keys: &ProbeKeys<'_, '_>) -> Probe {
         "port",
         integer(0..=u16::MAX).or(HTTP_PORT),
         "For the http probe: port of the request, by default that of EMQX's HTTP API. 0: the broker's MQTT port. On another port, a good \
-         answer only counts if the MQTT port accepts a connection, too. If only the MQTT port does, the broker is a last resort. The API \
-         of EMQX 6.3 may listen on loopback only, unless its bind has an address.",
+         answer only counts if the MQTT port accepts a connection, too. If only the MQTT port does, the broker is a last resort.",
     );
     let status = ValueForm::Either(vec![ValueForm::Integer(0, 0), ValueForm::Integer(100, 599)]);
     let drain_status = keys.key(

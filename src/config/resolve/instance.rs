@@ -45,29 +45,29 @@ pub(super) fn instance(table: &ConfigTable<'_>) -> InstanceSettings {
             // `check` may run as another user than the instance, so it does not test whether the folder is writable.
             path(parse::folder("the path of a folder that this instance may write to"))
                 .option("\"/var/lib/tidegate\""),
-            "Folder for a small file that keeps drains, weights, limits and bans, so that they survive a restart of all instances at once. \
-             The instance must be able to write to it. Default: the folder that systemd gives the service, or the folder of this file. Set \
-             it in a container whose configuration is read-only.",
+            "Writable directory that keeps runtime overrides (drains, weights, limits and bans) through a restart of all instances at \
+             once. Default: the service's state directory under systemd, or the directory of this file. Set it in a container whose \
+             configuration is read-only.",
         ),
         watch_files: table.key(
             "watch_files",
             boolean().or(false),
-            "Reload this file a few seconds after it has changed. A file with mistakes changes nothing, and the log names them. Without \
-             this key, `tidegate reload` or SIGHUP reload it. Set it where the file comes from a ConfigMap.",
+            "Reload this file a few seconds after it has changed. A file with errors changes nothing, and the log names them. Without this \
+             key, `tidegate reload` or SIGHUP reload it. Set it where the file comes from a ConfigMap.",
         ),
         sandbox: table.key(
             "sandbox",
             boolean().or(false),
-            "Have the kernel (Landlock, Linux 5.13) forbid this process to start programs and to change files outside the folders of \
-             state_dir and handover. Core dumps are disabled, because they contain keys. Use a state_dir that is not the folder of this \
+            "Have the kernel (Landlock, Linux 5.13) forbid this process to start programs and to change files outside the directories of \
+             state_dir and handover. Core dumps are disabled, because they contain keys. Use a state_dir that is not the directory of this \
              file. Set it where no unit file or container runtime restricts the process.",
         ),
         handover: table.key(
             "handover",
             path(socket_path).option("\"handover.sock\""),
-            "Unix socket through which a new process with the same file takes over from the running one. Only the two processes should be \
-             able to reach it. Default: none; the systemd unit has one in /run/tidegate, which is also used if the service cannot write \
-             to this path.",
+            "Unix socket for zero-downtime upgrades, through which a new process with the same configuration file takes over from the \
+             running one. Only the two processes should be able to reach it. Default: none; the systemd unit has one in /run/tidegate, \
+             which is also used if the service cannot write to this path.",
         ),
         handover_drain: table.key(
             "handover_drain",
@@ -130,15 +130,15 @@ pub(super) fn admin(table: &ConfigTable<'_>) -> AdminSettings {
         ),
         token: table.key(
             "token_file",
-            secret(token).option("\"admin.token\""),
-            "File with one bearer token, which all requests need except those for /healthz and /readyz. Required when bind is not a \
-             loopback address. `check` warns of secrets that all users of the host can read.",
+            secret(token).option("\"read.token\""),
+            "File with the bearer token for all requests except /healthz and /readyz. Without write_token_file, this token also writes: it \
+             can empty brokers and ban clients. Required when bind is not a loopback address. `check` warns of world-readable secrets.",
         ),
         write_token: table.key(
             "write_token_file",
-            secret(token).option("\"write.token\""),
-            "File with the token for requests that change something (drains, bans, reloads). It may read as well. Without it, the token \
-             of token_file may change things too. Set it when dashboards have that one.",
+            secret(token).option("\"admin.token\""),
+            "File with the token for requests that change something (drains, bans, reloads). This token also reads. Set it to make the \
+             token of token_file read-only, for Prometheus and dashboards.",
         ),
     };
     if !settings.bind.ip().is_loopback() && !table.has("token_file") {
@@ -211,9 +211,9 @@ pub(super) fn tls(table: &ConfigTable<'_>) -> TlsSettings {
             "tickets",
             word(&[("shared", TicketMode::Shared), ("local", TicketMode::Local), ("off", TicketMode::Off)])
                 .or(TicketMode::Shared),
-            "Where a client can resume its TLS session, which saves CPU time. \"shared\": on every instance of the tier. \"local\": on \
-             the same instance. \"off\": nowhere. With TLS 1.2, an attacker with cluster.keys_file can decrypt recorded sessions that \
-             used shared tickets.",
+            "Where TLS session resumption works, which saves CPU time. \"shared\": on every instance of the tier. \"local\": on the same \
+             instance. \"off\": nowhere. With TLS 1.2, an attacker with cluster.keys_file can decrypt recorded sessions that used shared \
+             tickets.",
         ),
     }
 }
@@ -321,9 +321,9 @@ pub(super) fn dns(table: &ConfigTable<'_>) -> DnsSettings {
         servers: table.key(
             "servers",
             list(ValueType::custom(TEXT, server)).or(Vec::new()),
-            "Name servers in the order in which they are asked, with or without a port (53). Empty: those of /etc/resolv.conf, whose search list and ndots then apply, as does \
-             /etc/hosts; changes to the file are noticed. If you list servers here, names are looked up as they are written, without the \
-             search list and without /etc/hosts. Set it to ask the servers that know the brokers' names first, such as a local Consul.",
+            "Name servers in the order in which they are asked, with or without a port (53). Empty: those of /etc/resolv.conf, whose \
+             search list and ndots then apply, as does /etc/hosts; changes to the file are noticed. If you list servers, neither the \
+             search list nor /etc/hosts is used. Set it to ask the servers that know the brokers' names first, such as a local Consul.",
         ),
         timeout: table.key(
             "timeout",
@@ -338,14 +338,14 @@ pub(super) fn dns(table: &ConfigTable<'_>) -> DnsSettings {
         ttl_ceiling: table.key(
             "ttl_ceiling",
             duration(ms(100)..=s(DAY)).or(default.ttl_ceiling),
-            "Longest time between two look-ups of a name, even if its TTL is longer. At least ttl_floor. Lower it when records with a long \
-             TTL change all the same.",
+            "Longest time between two look-ups of a name, even if its TTL is longer. At least ttl_floor. Lower it when records change \
+             before their TTL ends.",
         ),
         retry: table.key(
             "retry",
             duration(ms(100)..=s(HOUR)).or(default.retry),
-            "First wait after a failed look-up; it doubles up to ttl_ceiling. The last good answer stays in use. Lower it where brokers and \
-             name servers start at the same time.",
+            "First wait after a failed look-up; it doubles up to ttl_ceiling. The last good answer stays in use. A name without a usable \
+             broker is looked up at least every 2s, unless ttl_floor is longer.",
         ),
     };
     if settings.ttl_floor > settings.ttl_ceiling {

@@ -26,14 +26,14 @@ impl LegacyKeys {
         let pool = tls.key(
             "legacy_pool",
             ValueType::custom(NAME, known_pool).option("\"emqx-tls\""),
-            "Pool with the brokers' TLS ports, to which clients are passed through that tidegate cannot serve: TLS 1.1, CBC, CCM, PSK, \
-             other curves, SHA-1. Default: none, such clients are refused.",
+            "Pool with the brokers' TLS ports. Clients are passed through to it if tidegate cannot terminate their TLS: TLS 1.1, CBC, CCM, \
+             PSK, other curves, SHA-1. Default: none, such clients are refused.",
         );
         let brokers_enforce = tls.key(
             "legacy_brokers_enforce",
             boolean().or(false),
-            "Confirms that the brokers of legacy_pool enforce the same client certificates and rules as this listener. Any client can \
-             choose that pool, so it is otherwise refused beside such keys (docs/certificates.md).",
+            "Confirms that the brokers of legacy_pool enforce the same client certificates and rules as this listener. Required if the \
+             listener has such rules, because any client can choose that pool (docs/certificates.md).",
         );
         Self { pool, brokers_enforce }
     }

@@ -72,7 +72,8 @@ pub(super) fn listener(
     let [max_connections, max_connections_per_address] = max_connections(table);
     let source = table.option(
         "source",
-        "Limits for each source of clients, over the whole tier. A source is an address or a prefix, a client ID, or a user name.",
+        "Rate limits and connection limits for each source of clients, over the whole tier. A source is an address or a prefix, a client \
+         ID, or a user name.",
         |table| source(table, protocol),
     );
     let lists = lists(table);
@@ -152,16 +153,14 @@ fn lists(table: &ConfigTable<'_>) -> ListFiles {
         allow: table.key(
             "allow_file",
             path(address_list).option("\"allow.cidr\""),
-            "File with addresses that are accepted despite deny_file, bans and limits per address: one address or range such as 10.0.0.0/8 \
-             in each line, up to a million, with comments after \"#\" or \";\". Changes are used within seconds, without a reload. To \
-             change it, write a new file and rename that. A file that keeps changing is read after half a minute, even if it is not \
-             complete. Default: none.",
+            "Allowlist: a file with addresses that are accepted despite deny_file, bans and limits per address (docs/storms-and-bans.md). \
+             Each line has an address or range; \"#\" or \";\" begins a comment. Changes apply without a reload. A file that keeps \
+             changing is read after half a minute, even if it is incomplete. Default: none.",
         ),
         deny: table.key(
             "deny_file",
             path(address_list).option("\"deny.cidr\""),
-            "File with addresses that are refused, in the format of allow_file. With 0.0.0.0/0 and ::/0 in it, only the addresses in \
-             allow_file are accepted. Default: none.",
+            "Denylist: a file with addresses that are refused, in the format of allow_file. Default: none.",
         ),
     }
 }
@@ -199,8 +198,8 @@ fn source_limits(table: &ConfigTable<'_>) -> SourceLimits {
             connects_per_second: rate(
                 "connects_per_second",
                 "50",
-                "New connections per second from one address or prefix. The connections of one second may come at once, and each instance \
-                 allows its part of them. Default: no limit. Mind carrier-grade NAT, where thousands of clients share an address.",
+                "New connections per second from one address or prefix. A burst can use one second's allowance, which the instances divide \
+                 between them. Default: no limit. Mind carrier-grade NAT.",
             ),
             concurrent: count(
                 "concurrent",
@@ -337,8 +336,8 @@ fn tls_termination(
         relay.handshake_timeout = table.key(
             "handshake_timeout",
             duration(ms(100)..=s(5 * MINUTE)).or(relay.handshake_timeout),
-            "Time from accept to the end of the TLS handshake, without the time that the client waits for tidegate. Small devices and \
-             modems take many seconds.",
+            "Time from accept to the end of the TLS handshake, not counting waits for tidegate. Small devices and modems take many \
+             seconds.",
         );
         former::handshake_timeout(listener, table, relay);
         let (settings, legacy) = (
@@ -355,10 +354,9 @@ fn tls_termination(
         (
             ValueForm::Either(vec![word, ValueForm::Table]),
             KeyDefault::Table(false),
-            "TLS of this listener; [listeners.tls] belongs to the [[listeners]] above it. The certificate comes from cert, certificates or \
-             cert_dir, and changed files are used within three seconds, without a reload. tls = \"passthrough\" instead of the table \
-             leaves TLS to the brokers: bytes are forwarded as with protocol = \"tcp\", and routes can choose the pool. Default: none, \
-             plain TCP.",
+            "TLS termination for the [[listeners]] table above it. The certificate comes from cert, certificates or cert_dir, and changed \
+             files are used within three seconds, without a reload. For TLS passthrough to the brokers, write tls = \"passthrough\" \
+             instead: bytes are forwarded as with protocol = \"tcp\", and routes can choose the pool. Default: none, plain TCP.",
         )
     });
     listener.show("tls", ());
@@ -449,9 +447,9 @@ fn relay(table: &ConfigTable<'_>) -> relay::Settings {
         preface_bytes_max: table.key(
             "preface_bytes_max",
             size(64..=1024 * 1024).or(default.preface_bytes_max),
-            "Maximum size of a CONNECT, and of a broker's CONNACK. A will, a user name and a password can have 64 KiB each. An MQTT 5.0 \
-             client that sends more gets a CONNACK with the reason. Lower it where CONNECTs are small, to use less memory in a reconnect \
-             storm.",
+            "Maximum size of a CONNECT, and of a broker's CONNACK. A Last Will, a user name and a password can have 64 KiB each. An MQTT \
+             5.0 client that sends more gets a CONNACK with the reason. Lower it where CONNECTs are small, to use less memory in a \
+             reconnect storm.",
         ),
         socket_buffer: table.key(
             "socket_buffer",
@@ -463,8 +461,7 @@ fn relay(table: &ConfigTable<'_>) -> relay::Settings {
             "keep_alive_factor",
             number(1.0..=10.0).or(default.keep_alive_factor),
             "An MQTT connection is idle when neither side has sent anything for its keep-alive multiplied by this factor, plus \
-             keep_alive_slack. Brokers use 1.5 (MQTT 5.0 §3.1.2.10). Raise it if yours wait for longer; below 1.5, connections are idle \
-             here before they are idle for the broker.",
+             keep_alive_slack. Brokers use 1.5 (MQTT 5.0 §3.1.2.10). Raise it if yours wait longer.",
         ),
         idle: table.key(
             "idle",
@@ -482,20 +479,20 @@ fn relay(table: &ConfigTable<'_>) -> relay::Settings {
         join_timeout: table.key(
             "join_timeout",
             duration(ms(100)..=s(5 * MINUTE)).or(default.join_timeout),
-            "Time in which a client has to find a broker, over all attempts, without the time in tidegate's queues. It ends the wait for \
-             a CONNACK only if the pool has a connack_timeout; then keep it above that plus connect_timeout.",
+            "Timeout for finding a broker, over all attempts. Time in tidegate's queues does not count. It ends the wait for a CONNACK \
+             only if the pool has a connack_timeout; then keep it above that plus connect_timeout.",
         ),
         without_broker: table.key(
             "without_broker",
             word(&[("close", WithoutBroker::Close), ("connack", WithoutBroker::Connack)]).or(default.without_broker),
-            "What an MQTT client gets if no broker has answered it. \"close\": the end of the connection, as behind a plain proxy. \
-             \"connack\": \"server unavailable\", which shows the cause in the client's log. Some libraries, such as libmosquitto, \
-             then stop reconnecting.",
+            "What an MQTT client gets if no broker has answered it. \"close\": the connection is closed, as behind a plain proxy. \
+             \"connack\": \"server unavailable\", which shows the cause in the client's log. Some libraries, such as libmosquitto, then \
+             stop reconnecting.",
         ),
         keep_alive_slack: table.key(
             "keep_alive_slack",
             duration(s(0)..=s(10 * MINUTE)).or(default.keep_alive_slack),
-            "Time added to that of keep_alive_factor before an MQTT connection is idle. It lets the broker close the connection first.",
+            "Extra time before an MQTT connection counts as idle. It lets the broker close the connection first.",
         ),
         ..default
     };
@@ -507,16 +504,16 @@ fn dead_peers(table: &ConfigTable<'_>, default: relay::Settings) -> relay::Setti
     let slow_timeout = table.key(
         "slow_timeout",
         word_or_duration("auto", duration_or_zero(s(1)..=s(HOUR))).or(None),
-        "A connection is closed (\"slow_consumer\") if one side has read none of its waiting data for this long. A time also closes \
-         clients that sleep, and those of a broker that reads nothing. \"auto\": 30s, but only when the client's keep-alive has run out \
-         too, or limits.memory is reached. 0s: never.",
+        "How long a client or broker may leave its data unread before the connection is closed (\"slow_consumer\"). \"auto\": 30s, but the \
+         connection stays until the client's keep-alive has run out too, or limits.memory is reached. An explicit duration ignores the \
+         keep-alive, so it also disconnects sleeping clients and the clients of a stalled broker. 0s: never.",
     );
     let tcp_keepalive = table.key(
         "tcp_keepalive",
         word_or_duration("auto", duration_or_zero(s(1)..=s(DAY))).or(None),
         "Idle time before the kernel sends TCP keepalive probes to both sides; Linux waits 9h6m at most. A peer that acknowledges nothing \
-         is dead after one and a half times as long. A shorter MQTT keep-alive shortens it. \"auto\": 1m, but no client is dead before \
-         its keep-alive has run out. 0s: no probes, and idle works as \"strict\".",
+         is disconnected after 1.5 times this duration. With a shorter MQTT keep-alive, probes start sooner. \"auto\": 1m, but a client \
+         stays until its keep-alive has run out. 0s: no probes, and idle works as \"strict\".",
     );
     relay::Settings {
         slow_timeout: slow_timeout.unwrap_or(default.slow_timeout),

@@ -22,8 +22,8 @@ pub(super) fn load(
     let read = pool.option(
         "load",
         "Asks the brokers for their load. One with more than twice the pool's median gets fewer new connections (\"degraded\"), and one \
-         that does not answer is treated like the others. An empty table reads the CPU use of EMQX; up to 15 percentage points above the \
-         median then make no difference. Requires outlier.degrade. Default: the brokers are not asked.",
+         that does not answer is treated like the others. An empty table reads the CPU use of EMQX (docs/emqx.md). Requires \
+         outlier.degrade. Default: the brokers are not asked.",
         |table| with_tls(table, pool_has_tls, source),
     );
     let (settings, tls) = read.unwrap_or_default();

@@ -48,8 +48,8 @@ const BANS: &str = "Automatic bans on the whole tier, for addresses that reach o
                     says who is never banned.";
 
 /// Text of `name_server`.
-const NAME_SERVER: &str = "Makes this instance a name server for the name that clients connect to. The answer has the instances that are \
-                           alive, ready and not clearly fuller than the others. Instances without this table are in no answer.";
+const NAME_SERVER: &str = "Built-in DNS failover: this instance answers queries for the name that clients connect to. The answer has the \
+ instances that are alive, ready and not clearly fuller than the others. Instances without this table are in no answer.";
 
 /// Reads the whole file. The result is meaningful only when no mistake was reported.
 pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
@@ -60,7 +60,7 @@ pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
         bans: root.option("bans", BANS, bans::bans),
         admin: root.section(
             "admin",
-            "The HTTP API: /healthz, /readyz, /metrics and /api/v1/. It runs on a thread of its own.",
+            "The status page and HTTP API: /healthz, /readyz, /metrics (Prometheus) and /api/v1/.",
             instance::admin,
         ),
         log: root.section("log", "Logs go to standard output.", instance::log),
@@ -71,13 +71,13 @@ pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
         ),
         drain: root.section(
             "drain",
-            "How an instance stops after SIGTERM: readiness fails, listeners close, connections end, the process exits.",
+            "Graceful shutdown after SIGTERM: readiness fails, listeners close, connections end, the process exits.",
             instance::drain,
         ),
         goodbye: root.section(
             "goodbye",
-            "What happens to connections that tidegate closes on purpose: an instance stops, a broker is emptied, connections are \
-             levelled, an operator disconnects a client.",
+            "What happens to a client's Last Will (LWT) when tidegate closes its connection on purpose: in a graceful shutdown, a \
+             rebalance, `empty` or `kick`.",
             goodbye::goodbye,
         ),
         dns: root.section(
@@ -88,7 +88,7 @@ pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
         cluster: root
             .option(
                 "cluster",
-                "The other instances. With this table, all instances balance as one; without it, the instance is alone.",
+                "Joins instances into a tier that balances as one, for high availability. Default: the instance runs alone.",
                 cluster::cluster,
             )
             .flatten(),

@@ -182,7 +182,7 @@ fn deny(table: &ConfigTable<'_>) -> DenyRules {
     let keep_alive_max = table.key(
         "keep_alive_max",
         duration(s(1)..=Duration::from_secs(u64::from(u16::MAX))).option("\"1h\""),
-        "Longest keep-alive; none at all (0) exceeds it. keep_alive says what happens to such clients. Default: no limit.",
+        "Longest keep-alive that a client may request. A keep-alive of 0 exceeds any limit. Default: no limit.",
     );
     // MQTT has whole seconds.
     let keep_alive_max = keep_alive_max.map(|max| max.as_secs());
@@ -204,7 +204,7 @@ fn deny(table: &ConfigTable<'_>) -> DenyRules {
             boolean().or(false),
             "Refuse clients without a client id, to which the broker would assign one.",
         ),
-        will: table.key("will", boolean().or(false), "Refuse clients with a will."),
+        will: table.key("will", boolean().or(false), "Refuse clients with a Last Will."),
         keep_alive_max: keep_alive_max.and_then(|max| u16::try_from(max).ok()),
         clamps: table.key(
             "keep_alive",

@@ -25,7 +25,7 @@ pub(super) fn outbound(table: &ConfigTable<'_>, source: Option<&Source>) -> Opti
          Set it when the certificates have another one.",
     );
     let texts = [
-        "PEM file with the certificate of this instance, for brokers that request one. Default: none.",
+        "PEM file with the certificate of this instance, for brokers that require mTLS. Default: none.",
         "PEM file with the private key of cert. Required with cert.",
     ];
     let pair = pair(table, false, KeyDefault::Example, texts);

@@ -36,8 +36,8 @@ pub(super) fn passthrough(table: &ConfigTable<'_>, pool_names: &[String]) -> Opt
         "routes",
         ValueType::custom(ValueForm::Members(Box::new(NAME)), |value| routes(value, pool_names))
             .or_empty("{ \"mqtt.example\" = \"emqx\", \"*.example\" = \"emqx\", default = \"emqx\" }"),
-        "Pools by the server name that clients send (SNI), for tls = \"passthrough\". A name can have a wildcard as its first label. The \
-         key \"default\" is for all other clients; without it, they go to the pool of the listener.",
+        "SNI routing: a pool for each server name, with tls = \"passthrough\". A name can have a wildcard as its first label. The key \
+         \"default\" is for all other clients; without it, they go to the pool of the listener.",
     );
     if !is_passed {
         table.show("routes", ());

@@ -53,11 +53,10 @@ pub(super) fn pool(
     }
     let (mut pool, proxy_protocol) = settings(table, name);
     let source = source::source(table, seen);
-    let health = table.section(
-        "health",
-        "How the brokers are probed, and what the results mean.",
-        |table| health::health(table, proxy_protocol, instance_name),
-    );
+    let health =
+        table.section("health", "Active health checks (probes) of the brokers.", |table| {
+            health::health(table, proxy_protocol, instance_name)
+        });
     pool.empty_cut_off_after = health.routing.as_ref().and_then(|routing| routing.empty_after);
     if pool.empty_evacuating_after.is_some() && !health.probe.sees_evacuations() {
         let message = "has no effect, because this health probe cannot see an evacuation; write probe = \"http\" in health";
@@ -65,8 +64,8 @@ pub(super) fn pool(
     }
     let tls = table.option(
         "tls",
-        "TLS to the brokers, whether clients use it or not. Their certificates are verified. Probes of the same port use it, too. Default: \
-         no TLS.",
+        "TLS to the brokers, whether clients use it or not. Their certificates are verified. Health checks of the same port use it, too. \
+         Default: no TLS.",
         |table| outbound::outbound(table, source.as_ref()),
     );
     let tls = tls.flatten();
@@ -91,31 +90,31 @@ fn settings(table: &ConfigTable<'_>, name: &str) -> (Settings, Option<ProxyProto
     pool.on_down = table.key(
         "on_down",
         word(&[("close", OnDown::Close), ("keep", OnDown::Keep)]).or(pool.on_down),
-        "What happens to the connections of a broker that does not even accept the TCP connections of probes. \"close\": a connection is \
-         closed if the broker's host has acknowledged nothing on it for on_down_grace, and another broker of the pool or its fallback is \
-         up. \"keep\": clients stay, and lose what they publish, until TCP gives up or the host is back.",
+        "What happens to the connections of a broker that health checks cannot even connect to. \"close\": a connection is closed if the \
+         broker's host has acknowledged nothing on it for on_down_grace, and another broker of the pool or its fallback is up. \"keep\": \
+         clients stay, and lose what they publish, until TCP gives up or the host is back.",
     );
     connect_settings(table, &mut pool);
     limits(table, &mut pool);
     closing_delays(table, &mut pool);
     pool.outlier = table.section(
         "outlier",
-        "Ejection: brokers on which clients' attempts fail get no new connections for a while (\"ejected\"). The last broker is never \
-         ejected.",
+        "Passive health checks (outlier detection): brokers on which clients' attempts fail get no new connections for a while \
+         (\"ejected\"). The last broker is never ejected.",
         outlier,
     );
     let admission = table.option(
         "admission",
-        "Limits the new connections per second of all brokers together, over the whole tier. A reconnect storm then waits here and not in \
-         the brokers. Clients that were connected recently go first, and networks take turns. Default: no limit.",
+        "Rate limit for new connections, over the whole tier. A reconnect storm then waits here and not in the brokers \
+         (docs/storms-and-bans.md). Default: no limit.",
         admission,
     );
     pool.admission = admission.flatten();
     pool.fallback = fallback(table);
     pool.level = table.option(
         "level",
-        "Close connections on brokers that have more than their share, so that their clients connect to the others (docs/operations.md). \
-         `tidegate level` does it once. Default: connections stay where they are.",
+        "Rebalance automatically: close connections on brokers that have more than their share, so that their clients connect to the \
+         others (docs/operations.md). `tidegate level` does it once. Default: connections stay where they are.",
         level,
     );
     pool.zones = zones::zones(table);
@@ -126,23 +125,23 @@ fn balancing(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.policy = table.key(
         "policy",
         word(&POLICIES).or(pool.policy),
-        "Which broker gets the next connection. \"least-connections\": the one with the fewest connections for its weight, counted over \
-         all instances. \"round-robin\": each in turn, by weight. \"random-two\": the better of two random ones. \"source-hash\": always \
-         the same one for the same client address.",
+        "Load balancing algorithm. \"least-connections\": the broker with the fewest connections for its weight, over all instances. \
+         \"round-robin\": each in turn, by weight. \"random-two\": the better of two random ones. \"source-hash\": always the same one for \
+         the same client address.",
     );
     pool.affinity = table.key(
         "affinity",
         word(&AFFINITIES).or(pool.affinity),
-        "Send the same client to the same broker while that keeps the load even. The value says what identifies a client: its client id, \
-         its user name, or its address (\"source\"). The first two do not work with listeners that have protocol = \"tcp\". For brokers \
-         that do not share sessions, also set affinity_strict.",
+        "Sticky sessions: send the same client to the same broker while that keeps the load even. The value says what identifies a client: \
+         its client id, its user name, or its address (\"source\"). The first two do not work with listeners that have protocol = \"tcp\". \
+         For brokers that do not share sessions, also set affinity_strict.",
     );
     pool.is_affinity_strict = table.key(
         "affinity_strict",
         boolean().or(pool.is_affinity_strict),
-        "Sticky sessions: with affinity or policy = \"source-hash\", a client gets its broker however uneven the load is, and waits for it \
-         through a restart. A broker with a DNS name of its own keeps its clients at a new address. Changing this key gives most clients \
-         of such brokers another one, once.",
+        "Strict sticky sessions: with affinity or policy = \"source-hash\", a client gets its broker however uneven the load is, and waits \
+         for it through a restart. A broker with a DNS name of its own keeps its clients at a new address. Changing this key reassigns \
+         most clients of such brokers once.",
     );
     if pool.is_affinity_strict
         && pool.affinity == Affinity::None
@@ -166,16 +165,16 @@ fn closing_delays(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.empty_vanished_after = table.key(
         "empty_vanished_after",
         duration(s(0)..=s(HOUR)).option("\"10s\""),
-        "Empty a broker that has been missing from DNS, or from endpoints, for this long: its clients move at drain.rate, and their wills \
-         are held. This waits while more brokers are missing than are up, or the others lack room. Set it above the time between two \
-         look-ups, so that one wrong answer moves no client. Default: the connections stay.",
+        "Empty a broker that has been missing from DNS, or from endpoints, for this long, as `tidegate empty` does. This waits while more \
+         brokers are missing than are up, or the others lack room. Set it above the time between two look-ups, so that one wrong answer \
+         moves no client. Default: the connections stay.",
     );
     pool.empty_evacuating_after = table.key(
         "empty_evacuating_after",
         duration(s(0)..=s(HOUR)).option("\"5s\""),
-        "Empty a broker whose probes have reported an evacuation to most instances for this long, if the others have room: its clients \
-         move at drain.rate, and their wills are held. Otherwise EMQX closes them later, and publishes their wills. A donor of an EMQX \
-         rebalance reports the same, and is emptied too unless the load table has an API key. Default: the connections stay.",
+        "Empty a broker, as `tidegate empty` does, once most instances have seen it evacuating for this long and the other brokers have \
+         room. Without an API key in the load table, donors of an EMQX rebalance are emptied too (docs/emqx.md). Default: the connections \
+         stay.",
     );
 }
 
@@ -184,8 +183,8 @@ fn connect_settings(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.source_addresses = table.key(
         "source_addresses",
         ValueType::custom(ValueForm::List(Box::new(IP)), source_addresses).or_empty("[\"10.0.0.5\"]"),
-        "Addresses of this host for connections to the brokers and for probes. The least used one comes first. Default: the kernel chooses \
-         the address. Set it when a broker needs more connections than net.ipv4.ip_local_port_range has ports.",
+        "Addresses of this host for connections to the brokers, including health checks. The least used one comes first. Default: the \
+         kernel chooses the address. Set it when a broker needs more connections than net.ipv4.ip_local_port_range has ports.",
     );
     pool.transport = websocket::transport(table);
     pool.connect_timeout = table.key(
@@ -203,9 +202,9 @@ fn connect_settings(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.attempts_max = table.key(
         "attempts_max",
         integer(1..=16).or(pool.attempts_max),
-        "Maximum number of attempts to connect one client to a broker. The first refused TCP connect of each broker does not count, \
-         nor does the wait for a restart before a backup or with affinity_strict. A \
-         client that a broker has refused gets one more broker at most; 1 prevents that.",
+        "Maximum number of attempts to connect one client to a broker. The first refused TCP connect of each broker does not count, nor \
+         does the wait for a restart before a backup or with affinity_strict. After a broker's refusal, there is at most one retry; 1 \
+         prevents it.",
     );
 }
 
@@ -226,8 +225,8 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.join_rate = table.key(
         "join_rate",
         integer(0..=1_000_000).or(pool.join_rate),
-        "New connections per second, over all instances, for a broker that has less than 80% of its share, such as one that has just \
-         started. A client waits for it 1s at most, and never gets another broker because of it. 0: no limit.",
+        "Slow start: new connections per second, over all instances, for a broker with less than 80% of its share. This delays a client by \
+         1s at most, and never changes its broker. 0: no limit.",
     );
 }
 
@@ -236,8 +235,7 @@ fn admission(table: &ConfigTable<'_>) -> Option<AdmissionSettings> {
     let connects_per_second = table.key(
         "connects_per_second",
         integer(1..=1_000_000).required("2000", what),
-        "New connections per second for all brokers of the pool together. Set it below what the broker cluster can take. Planned \
-         closes use at most 80 % of it, even if drain.rate is higher.",
+        "New connections per second for all brokers of the pool together. Set it below what the broker cluster can take.",
     );
     let handshakes_per_second = table.key(
         "handshakes_per_second",
@@ -258,8 +256,8 @@ fn admission(table: &ConfigTable<'_>) -> Option<AdmissionSettings> {
     let max_wait = table.key(
         "max_wait",
         duration(ms(100)..=s(5 * MINUTE)).or(s(10)),
-        "Clients that would wait longer are refused with \"server busy\" as soon as that is known: at once, or when the brokers turn out \
-         to take fewer. A client that closes its side of the connection while it waits loses its place.",
+        "Clients that would wait longer are refused with \"server busy\" as soon as that is known. A client that closes its side of the \
+         connection while it waits loses its place.",
     );
     Some(AdmissionSettings {
         connects_per_second: connects_per_second?,
@@ -274,21 +272,21 @@ fn fallback(table: &ConfigTable<'_>) -> Option<FallbackSettings> {
     let pool = table.key(
         "fallback",
         text().option("\"emqx\""),
-        "Name of another pool that serves the clients of this one while no broker here takes any. Clients come back afterwards: new ones at \
-         once, the others at fallback_rate. Default: such clients are refused.",
+        "Failover to a standby cluster: the pool that serves these clients while no broker here takes any (docs/clusters.md). Default: \
+         such clients are refused.",
     );
     let times = FallbackTimes {
         after: table.key(
             "fallback_after",
             duration(ms(100)..=s(HOUR)).or(s(5)),
-            "Time without a broker that takes clients, before they go to fallback. Keep it below join_timeout of the listeners, so that \
-             waiting clients are served, too.",
+            "Failover delay: clients go to fallback once no broker has taken any for this long. Keep it below join_timeout of the \
+             listeners, so that waiting clients are served, too.",
         ),
         back_after: table.key(
             "fallback_return",
             duration(ms(100)..=s(DAY)).or(s(30)),
-            "Time that a broker has to be up before new clients come back from fallback. A single client tries first. After the same time \
-             again, the others are disconnected at fallback_rate.",
+            "Time that a broker has to be up before new clients come back from fallback. Connected clients follow after the same time \
+             again.",
         ),
     };
     let rate = table.key(
@@ -374,9 +372,7 @@ fn outlier(table: &ConfigTable<'_>) -> OutlierSettings {
         failures: table.key(
             "failures",
             integer(1..=1000).or(default.failures),
-            "Failures in a row that eject a broker. A refused TCP connect and a failed TLS handshake count by themselves. Refusals, \
-             closes and timeouts count only if another broker then accepts the same client. Refusals eject only a broker \
-             that has accepted nobody for 5 s.",
+            "Consecutive failures that eject a broker. docs/health-checks.md explains which failures count.",
         ),
         ejected_share_max: table.key(
             "ejected_share_max",
@@ -386,19 +382,19 @@ fn outlier(table: &ConfigTable<'_>) -> OutlierSettings {
         enabled: table.key(
             "enabled",
             boolean().or(default.enabled),
-            "Eject brokers on which clients' attempts fail. Without it, only the probes take brokers out of use.",
+            "Eject failing brokers. With false, only active health checks take brokers out of use.",
         ),
         window: table.key(
             "window",
             duration(s(1)..=s(HOUR)).or(default.window),
-            "Failures older than this do not count. A broker on trial (\"half_open\") to which no client comes is up again when its probes \
-             have succeeded for this long, or for 5 minutes longer if it has refused clients on trial before.",
+            "Failures older than this do not count. A half-open broker that gets no client is up again after passing its health checks for \
+             this long. That takes 5 minutes longer if it has refused clients while half-open before.",
         ),
         ejection: table.key(
             "ejection",
             duration(ms(100)..=s(HOUR)).or(default.ejection),
-            "Length of the first ejection. It doubles with each one that follows. While this key and ejection_max have \
-             their defaults, it does not double for a broker that refuses clients, because that one may have room again at any moment.",
+            "Length of the first ejection. Each further one is twice as long. Ejections for refusing clients double only if you change \
+             this key or ejection_max.",
         ),
         ejection_max: table.key(
             "ejection_max",

@@ -13,9 +13,9 @@ const TOPIC_BYTES_MAX: usize = 200;
 pub(super) fn routing(health: &ConfigTable<'_>, login: MqttLogin) -> Option<RoutingSettings> {
     let routing = health.option(
         "routing",
-        "Checks that the brokers are one cluster, by publishing a message at each and expecting it at the others. A broker outside the \
-         cluster gets no new clients, and a new broker gets them once it has joined. The probe logs in with version, client_id, username \
-         and password of the health table, whichever probe that has. Default: off.",
+        "The routing probe detects a split cluster by publishing a message at each broker and expecting it at the others (docs/emqx.md). A \
+         broker outside the cluster becomes a last resort. The probe always logs in with version, client_id, username and password of the \
+         health table. Default: off.",
         |table| settings(table, login),
     );
     routing.flatten()
@@ -37,8 +37,8 @@ fn settings(table: &ConfigTable<'_>, login: MqttLogin) -> Option<RoutingSettings
     let empty_after = table.key(
         "empty_after",
         duration(s(0)..=s(HOUR)).option("\"3m\""),
-        "Empty a broker that has been cut off for this long, if the others are more and have room: its clients move at drain.rate, and their wills \
-         are held. Their sessions stay behind. Default: the connections stay.",
+        "Empty a broker that has been cut off for this long, if the other side has more brokers and enough room. Its clients' sessions \
+         stay behind. Default: the connections stay.",
     );
     Some(RoutingSettings { topic: topic?, interval, empty_after, login })
 }

@@ -67,8 +67,8 @@ pub(super) fn rules(
         ValueType::shown(ValueForm::List(Box::new(ValueForm::Table)), all, |_: &Vec<Rule>| ()).or_empty(
             "[{ client_id = \"canary-*\", pool = \"emqx\" }, { percent = 10, pool = \"emqx\" }]",
         ),
-        "Other pools for some of the clients. The first rule whose conditions all hold decides; all other clients go to pool. A reload \
-         applies to new connections, and `tidegate level --rules` moves the others.",
+        "Routes some clients to other pools, for example for tenants or a canary. The first rule whose conditions all hold decides; all \
+         other clients go to pool. A reload applies to new connections, and `tidegate level --rules` moves the others.",
     );
     if rules.is_empty() {
         table.hide(&["rules"]);

@@ -38,10 +38,10 @@ pub(super) fn source(table: &ConfigTable<'_>, seen: &mut ConflictIndex) -> Optio
     let names = table.key(
         "discover",
         ValueType::shown(form, discovered, shown).option("\"dns+a://emqx.internal:1883\""),
-        "Name of the brokers in DNS, or an array of names. Either this or endpoints is required. \"dns+a://NAME:PORT\" asks for A and AAAA \
-         records and prefers IPv4, \"dns+aaaa://NAME:PORT\" for AAAA records alone. \"dns+srv://_mqtt._tcp.NAME\" takes port, priority and weight from SRV \
-         records. If a look-up fails, the last good answer stays in use. Addresses of this instance's own listeners are left out. A dot at \
-         the end (NAME.:PORT) keeps a full name out of the search list, which saves several queries per look-up on Kubernetes.",
+        "DNS discovery: the brokers' DNS name, or an array of names. Either this or endpoints is required. \"dns+a://NAME:PORT\" asks for \
+         A and AAAA records and prefers IPv4, \"dns+aaaa://NAME:PORT\" for AAAA records alone. \"dns+srv://_mqtt._tcp.NAME\" takes port, \
+         priority and weight from SRV records. Addresses of this instance's own listeners are left out. A dot at the end (NAME.:PORT) \
+         keeps a full name out of the search list, which saves several queries per look-up on Kubernetes.",
     );
     let form = ValueForm::List(Box::new(ValueForm::Either(vec![HOST_AND_PORT, ValueForm::Table])));
     let endpoints = table.key(
@@ -221,8 +221,8 @@ fn endpoint(item: &ConfigValue<'_>, taken: &mut EndpointPaths, endpoints: &mut E
         let is_backup = table.key(
             "backup",
             boolean().or(false),
-            "Send it only clients that no other broker of the pool takes. They stay when the others are back, until `tidegate level` moves \
-             them.",
+            "Use this broker only for failover, when no other broker of the pool takes clients. Its clients stay when the others are back, \
+             until `tidegate level` moves them.",
         );
         Some((host?, weight, max_connections, is_backup))
     };

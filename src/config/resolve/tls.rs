@@ -37,7 +37,7 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
             "a folder with certificates and their keys, relative to the folder of the configuration file",
         ))
         .option("\"certs\""),
-        "Folder with more certificates and keys, such as NAME.crt with NAME.key, or as certbot and other tools write them \
+        "Directory with more certificates and keys, such as NAME.crt with NAME.key, or as certbot and other tools write them \
          (docs/certificates.md).",
     );
     let has_open_names = table.has("cert")
@@ -167,7 +167,7 @@ fn more_pairs(table: &ConfigTable<'_>) -> Vec<PairSettings> {
             "[{ cert = \"other.crt\", key = \"other.key\", client_ca = \"other-clients.crt\" }]",
         ),
         "More certificates, each with its key. A client gets the certificate for the server name that it sends (SNI), or else cert, or \
-         else the first one. There can be several for one name: each client gets one that it can verify, ECDSA before RSA.",
+         else the first one.",
     );
     table.show("certificates", shown);
     pairs
@@ -200,9 +200,8 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
     let ca = table.key(
         "client_ca",
         file().option("\"clients.crt\""),
-        "PEM file with the CAs that sign the clients' certificates; all of its sections have to be usable. Clients are refused if their CA \
-         has expired or crl revokes their certificate. While a CA is renewed, keep the old one and the new one in the file; they can have \
-         the same name. Default: none, clients need no certificate.",
+        "Turns on mutual TLS (mTLS): a PEM file with the CAs that sign the clients' certificates (docs/certificates.md). All of its \
+         sections must be usable, and CAs can share a name. Default: none, clients need no certificate.",
     );
     let auth = table.key(
         "client_auth",
@@ -213,9 +212,7 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
     let crl = table.key(
         "crl",
         one_or_more(path(parse::readable_list)).or_empty("\"clients.crl\""),
-        "PEM file, or an array of them, with lists of revoked client certificates (X509 CRL). A file can have 64 MiB, which is a million \
-         certificates. Each list applies to everything that its CA has signed. A new list without a valid signature of its CA is not used, \
-         and the former one stays in force. Default: none.",
+        "PEM file, or an array of them, with revocation lists for client certificates (docs/certificates.md). Default: none.",
     );
     let crl_expired = table.key(
         "crl_expired",

@@ -152,8 +152,8 @@ pub(super) fn transport(table: &ConfigTable<'_>) -> Transport {
     );
     let upstream = table.section(
         "ws",
-        "The request that opens a WebSocket to a broker. Only with transport = \"ws\". X-Forwarded-For, X-Forwarded-Port and \
-         X-Forwarded-Proto are added with the client's address, its port, and http or https.",
+        "The request that opens a WebSocket to a broker. Only with transport = \"ws\". tidegate adds X-Forwarded-For, X-Forwarded-Port and \
+         X-Forwarded-Proto.",
         upstream,
     );
     if is_ws {

@@ -46,9 +46,8 @@ fn settings(table: &ConfigTable<'_>) -> Option<Zones> {
     let above = table.key(
         "above",
         percentage().or(0.05),
-        "How far above its share of the tier's connections a broker may get because clients of its zone prefer it, from \"1%\" to \"1000%\". \
-         Further clients go to other zones. Raise it when the zones have very different numbers of clients and traffic between them costs \
-         more than uneven brokers.",
+        "How far this preference may take a broker above its share, from \"1%\" to \"1000%\". Further clients go to other zones. Raise it \
+         when the zones have very different numbers of clients and traffic between them costs more than uneven brokers.",
     );
     Some(Zones { networks: networks?, above, own: None })
 }
