@@ -6,11 +6,9 @@ from pathlib import Path
 from ..bench.publish import END
 from ..bench.report import table
 from ..process import SetupError
-from .hello import Lack
 from .libraries import LIBRARIES
 from .matrix import Fate, Result
 from .servers import Setup
-from .verdict import EXCEPTIONS, exception
 
 BEGIN = "<!-- devices: written by scripts/testbed.sh devices --publish -->\n"
 
@@ -25,7 +23,7 @@ def around_table(page: Path) -> tuple[str, str]:
 
 def publish(results: Sequence[Result], page: Path) -> None:
     lines = [_line([result for result in results if result.combination.library is library]) for library in LIBRARIES]
-    head = ["library", "version", "with its defaults", "of the settings that HAProxy serves", "what to set"]
+    head = ["library", "version", "with its defaults"]
     before, after = around_table(page)
     page.write_text(before + table(head, lines) + after)
 
@@ -34,7 +32,7 @@ def _line(results: Sequence[Result]) -> list[str]:
     """All results are of one library."""
     served = [result for result in results if result.is_served(Setup.HAPROXY)]
     name = results[0].combination.library.name.rstrip(" 0123456789")
-    return [name, results[0].library_version, _with_defaults(served), _shares(served), _what_to_set(served)]
+    return [name, results[0].library_version, _with_defaults(served)]
 
 
 def _with_defaults(served: Sequence[Result]) -> str:
@@ -45,16 +43,3 @@ def _with_defaults(served: Sequence[Result]) -> str:
         return "refused"
     versions = " or ".join(sorted({str(outcome.choice.version) for outcome in outcomes if outcome.choice}))
     return f"TLS {versions}, " + ("resumes" if any(outcome.has_resumed for outcome in outcomes) else "does not resume")
-
-
-def _shares(served: Sequence[Result]) -> str:
-    fates = [result.outcomes[Setup.LEGACY].fate for result in served]
-    return ", ".join(f"{fates.count(fate)} {fate}" for fate in Fate if fate in fates)
-
-
-def _what_to_set(served: Sequence[Result]) -> str:
-    lacks = {result.lack for result in served if result.outcomes[Setup.LEGACY].fate == Fate.PASSED_ON}
-    excused = {exception(result) for result in served}
-    remedies = [f"`legacy_pool` for {', '.join(lack for lack in Lack if lack in lacks)}"] if lacks else []
-    remedies += dict.fromkeys(known.remedy for known in EXCEPTIONS if known in excused)
-    return "; ".join(remedies) or "nothing"

@@ -28,8 +28,6 @@ class Violation:
 @dataclass(frozen=True)
 class KnownException:
     reason: str
-    # For the manual.
-    remedy: str
     applies: Callable[[Result], bool]
     # It depends on the length of a signature, so it may strike with legacy_pool and not without.
     is_by_chance: bool = False
@@ -67,27 +65,22 @@ def _meets_a_cut_header(result: Result) -> bool:
 EXCEPTIONS = (
     KnownException(
         "record_size_max is below the size of the certificates, so their message has to be split, and Mbed TLS 2 cannot join it",
-        "no `record_size_max` below the size of the certificate chain",
         _has_chain_above_record_size_max,
     ),
     KnownException(
         "rustls cannot confirm max_fragment_length. OpenSSL keeps the small buffer of a session with HAProxy, and fails at a large message",
-        "with `max_fragment_length`, drop sessions of the former balancer",
         _keeps_small_records_of_former_session,
     ),
     KnownException(
         "the default of tls.alpn is released, and refuses a client that asks only for another protocol",
-        "`alpn = []` for other protocols than `mqtt`",
         _is_refused_for_alpn,
     ),
     KnownException(
         "webpki refuses a CA's certificate for a client, and has no algorithm for SHA-224, RSA-PSS keys and other salts",
-        "[usual client certificates](#client-certificates)",
         _has_unsupported_certificate,
     ),
     KnownException(
         "an encrypted record ends inside the header of a handshake message, which wolfSSL cannot join",
-        "if TLS 1.3 with small records fails, another record size",
         _meets_a_cut_header,
         is_by_chance=True,
     ),
