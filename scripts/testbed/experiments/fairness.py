@@ -280,6 +280,20 @@ class Runs:
 
         await self.compare(8, "an endpoint accepts and never answers", one)
 
+    async def growth(self) -> None:
+        """9: 2 instances and 2 endpoints with 200 clients grow to 3 and 3; 100 more clients use the instances in turn."""
+        for kind in self.kinds:
+            async with running(Setup(kind, 3, 3, has_late_instance=True, has_late_endpoint=True)) as site:
+                site.clients.open(200, 100)
+                await site.settle(200)
+                await site.tier.start(2)
+                site.order_broker(2, "open")
+                await site.tier.sees(3)
+                site.clients.targets(site.addresses(range(3)))
+                site.clients.open(100, 10)
+                counts = await site.settle(300)
+                self.table.add(9, kind, "3x3, 200 + 100", f"max-min of {counts}", distance(counts), 3)
+
 
 @contextlib.asynccontextmanager
 async def filled(kind: str, count: int, rate: int, **more: object) -> AsyncIterator[tuple[LoadSite, dict[str, int]]]:
@@ -316,6 +330,7 @@ RUNS = {
     "6": ["scale_out"],
     "7": ["join_cap"],
     "8": ["slow"],
+    "9": ["growth"],
 }
 
 
