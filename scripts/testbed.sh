@@ -175,7 +175,7 @@ command_fairness() {
 #
 # Exits with 0 if all commands do what the guide shows, with 1 if one does not, and with 2 if there is no result.
 command_guide() {
-    need mosquitto_pub=mosquitto-clients || exit 2
+    need mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base || exit 2
     launch guide "$@"
 }
 

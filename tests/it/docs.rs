@@ -329,7 +329,7 @@ fn every_configuration_in_the_manual_is_accepted() {
             seen += 1;
             let mut text = example.clone();
             if page == "docs/guide/5-emqx.md" {
-                let has_brokers = text.contains("endpoints =");
+                let has_brokers = text.contains("discover =");
                 let brokers = if has_brokers { "" } else { "discover = \"dns+a://emqx:1883\"\n" };
                 text = format!("[pools.brokers]\nhealth.probe = \"http\"\n{brokers}{text}");
             }

@@ -2,6 +2,7 @@
 
 pages      finds the commands and their output in a page, and compares outputs
 shell      the reader's shell
+dns        the name server that has the names of the brokers
 lab        brokers and devices, and what the text of a section asks the reader to do besides the commands
 emqx       the same for the EMQX page, which has a tier and a shell of its own
 """

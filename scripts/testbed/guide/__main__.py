@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ..process import SETUP_TIMEOUT_S, SetupError
 from ..runs import has_own_namespace, run_all
-from . import emqx
+from . import dns, emqx
 from .lab import Lab
 from .pages import Command, is_alike, sections, with_outputs
 from .shell import Shell, shell
@@ -40,7 +40,7 @@ async def play(mode: str, part: str, folder: Path) -> bool:
     if not has_own_namespace():
         raise SetupError("the addresses of the guide need a network namespace")
     count, failures = 0, 0
-    async with shell(folder, Path(os.environ["TIDEGATE"]).resolve()) as reader:
+    async with dns.serving(folder) as resolv_conf, shell(folder, Path(os.environ["TIDEGATE"]).resolve(), resolv_conf) as reader:
         lab = emqx.EmqxLab(folder, reader) if part == "emqx" else Lab(folder, reader)
         pages = [page for page in sorted(GUIDE.glob("*.md")) if (page.name == emqx.PAGE) == (part == "emqx")]
         async with lab.running():

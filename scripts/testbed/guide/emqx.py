@@ -30,10 +30,11 @@ class EmqxLab:
         self._devices = Subscribers("meter", [Target(host, source=DEVICE_ADDRESS) for host in INSTANCES.values()])
         self.preparations: dict[str, Callable[[Section], Awaitable[None]]] = {
             "Notice a split cluster": self._probe_routing,
-            "Protect an outside login service": self._apply,
+            "Protect an external authentication backend": self._apply,
             "Keep the wills in an evacuation": self._evacuate,
             "Stay below the limits of EMQX": self._apply,
             "Let EMQX see the clients' addresses": self._change_listener,
+            "An EMQX host dies": self._apply,
         }
 
     @contextlib.asynccontextmanager

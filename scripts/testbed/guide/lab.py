@@ -39,7 +39,9 @@ class Lab:
         # What has happened before the first command of a section, by its heading.
         self.preparations: dict[str, Callable[[Section], Awaitable[None]]] = {
             "Connect clients": self._connect_devices,
-            "Give the tier a name": self._add_tables,
+            "Discover brokers by DNS": self._set_pool,
+            "High availability with DNS round-robin": self._list_brokers_again,
+            "Built-in DNS failover": self._add_tables,
             "Convert the configuration": self._write_haproxy,
             "Require client certificates": self._issue_device_certificate,
             "Change the configuration": self._add_tables,
@@ -139,6 +141,11 @@ class Lab:
     async def _set_pool(self, section: Section) -> None:
         """The section's example replaces the head of the pool and its brokers."""
         self._edit_all(r"^\[pools\.brokers\].*\nendpoints = .*\n", section.blocks["toml"])
+
+    async def _list_brokers_again(self, _: Section) -> None:
+        """The later pages show a pool with `endpoints`. The next reload applies it."""
+        addresses = ", ".join(f'"{host}:1883"' for host in BROKERS[:3])
+        self._edit_all(r"^discover = .*", f"endpoints = [{addresses}]")
 
     async def _stop_instance(self, _: Section) -> None:
         await self._shell.run("kill %?lb-3; wait %?lb-3")

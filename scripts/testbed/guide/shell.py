@@ -32,15 +32,16 @@ class Shell:
 
 
 @contextlib.asynccontextmanager
-async def shell(folder: Path, tidegate: Path) -> AsyncIterator[Shell]:
-    """Starts a shell in the folder, with `tidegate` on its PATH. Its jobs end with it."""
+async def shell(folder: Path, tidegate: Path, resolv_conf: Path) -> AsyncIterator[Shell]:
+    """Starts a shell in the folder, with `tidegate` on its PATH and an /etc/resolv.conf of its own. Its jobs end with it."""
     programs = folder / "bin"
     programs.mkdir()
     (programs / "tidegate").symlink_to(tidegate)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("TIDEGATE_")}
     environment["PATH"] = f"{programs}:{environment['PATH']}"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    bash = await asyncio.create_subprocess_exec(*bound_to_parent("bash"), cwd=folder, env=environment, start_new_session=True, **pipes)
+    command = bound_to_parent("unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/resolv.conf && exec bash', str(resolv_conf))
+    bash = await asyncio.create_subprocess_exec(*command, cwd=folder, env=environment, start_new_session=True, **pipes)
     try:
         yield Shell(bash, folder)
     finally:
