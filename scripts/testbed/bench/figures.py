@@ -6,7 +6,7 @@ from .results import Series
 from .rows import ROWS
 
 # The columns of the manual.
-OTHERS = {"floor": "floor", "haproxy": "HAProxy", "nginx": "NGINX", "envoy": "Envoy"}
+OTHERS = {"floor": "baseline", "haproxy": "HAProxy", "nginx": "NGINX", "envoy": "Envoy"}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -86,12 +86,12 @@ def _two_workers(title: str, row: str) -> dict[str, Comparison]:
 
 
 _WATCHED = Series("looked-at", "tidegate", "p99_us")
-_PAGES = Comparison("p99 with ten open status pages / without", _WATCHED, _WATCHED._replace(figure="unwatched_p99_us"))
-# The lines of the second table, by program. Each compares a program with itself.
+STATUS_PAGES = Comparison("p99 with ten open status pages / without", _WATCHED, _WATCHED._replace(figure="unwatched_p99_us"))
+# Each compares a program with itself. All but `STATUS_PAGES` are the lines of the second table.
 CHANGES = (
     _two_workers("CPU time of a TLS message with X25519", "workers-qos1"),
     _two_workers("CPU time of a TLS connect with X25519", "workers-connect"),
-    {"tidegate": _PAGES},
+    {"tidegate": STATUS_PAGES},
     *(
         {"tidegate": between(f"CPU time of {what}, `cargo install` / release", row, "installed", "tidegate")}
         for what, row in (("a TLS message", "qos1-tls"), ("a plain connect", "connect-plain"), ("a TLS connect", "connect-tls-p256"))

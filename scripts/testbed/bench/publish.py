@@ -1,9 +1,9 @@
-"""Writes results between the markers of docs/performance.md and README.md."""
+"""Writes results between the markers of docs/performance.md, docs/contributors/measuring.md and README.md."""
 
 from pathlib import Path
 
 from .contradictions import contradictions
-from .figures import CHANGES, CONTROLS, IMPATIENT, LINES, OTHERS, Line
+from .figures import CHANGES, CONTROLS, IMPATIENT, LINES, OTHERS, STATUS_PAGES, Line
 from .report import judged, number, table
 from .results import Results, Series
 from .rows import PUBLISHED
@@ -18,6 +18,7 @@ def publish(results: Results, repository: Path) -> list[Path]:
     manual = {"figures": _figures(results), "changes": _changes(results), "run": _run(results)}
     pages = {
         repository / "docs/performance.md": manual | {"impatient": _impatient(results)},
+        repository / "docs/contributors/measuring.md": {"rounds": _rounds(results)},
         repository / "README.md": {"ratios": _ratios(results)},
     }
     texts = {page: _filled(page, parts) for page, parts in pages.items()}
@@ -65,6 +66,8 @@ def _ratios(results: Results) -> str:
 def _changes(results: Results) -> str:
     lines = []
     for line in CHANGES:
+        if line["tidegate"] is STATUS_PAGES:
+            continue
         ratios = {name: results.ratio(one.above, one.below) for name, one in line.items()}
         lines.append([line["tidegate"].title, judged(ratios["tidegate"]), judged(ratios.get("haproxy"))])
     return table(["", "tidegate", "HAProxy"], lines)
@@ -86,6 +89,11 @@ def _impatient(results: Results) -> str:
 
 def _run(results: Results) -> str:
     rows = [results.rows[row.name] for row in PUBLISHED]
+    return f"Measured {max(row.run for row in rows)[:10]}: {rows[0].machine}.\n"
+
+
+def _rounds(results: Results) -> str:
+    rows = [results.rows[row.name] for row in PUBLISHED]
     groups = {row.group.name: results.rows[row.name] for row in PUBLISHED}
     rounds = [
         f"{name} {len(one.rounds)}" + (" (capped)" if len(one.rounds) < (one.rounds_wanted or 0) else "") for name, one in groups.items()
@@ -93,8 +101,8 @@ def _run(results: Results) -> str:
     controls = [judged(results.ratio(one.above, one.below)) for one in CONTROLS]
     failed = sum(len(row.failures) for row in rows)
     lines = [
-        f"Measured {max(row.run for row in rows)[:10]}: {rows[0].machine}.",
         f"Rounds: {', '.join(rounds)}." + (f" Failed slices, which are left out: {failed}." if failed else ""),
         f"tidegate beside itself, for TLS messages, connects and bulk: {', '.join(controls)}.",
+        f"{STATUS_PAGES.title}: {judged(results.ratio(STATUS_PAGES.above, STATUS_PAGES.below))}.",
     ]
     return "\n".join(lines) + "\n"

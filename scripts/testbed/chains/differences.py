@@ -128,16 +128,18 @@ TOLERANCES = (
 )
 
 LIMITS = (
-    Limit("why.md", "is marked as a CA", _is_marked_as_ca),
-    Limit("why.md", "an unknown critical extension", _below_root(_has_critical_policy_rule)),
+    Limit("limitations.md", "is marked as a CA", _is_marked_as_ca),
+    Limit("limitations.md", "an unknown critical extension", _below_root(_has_critical_policy_rule)),
     Limit("certificates.md", "an `nsCertType` that allows TLS clients", _has_intermediate_of_other_type),
-    Limit("why.md", "an RSA-PSS key", _in_path(lambda each: each.key.kind.startswith("RSA-PSS"))),
-    Limit("why.md", "another curve than P-256, P-384, P-521 and Ed25519", _in_path(lambda each: each.key.kind in UNSUPPORTED_CURVES)),
-    Limit("why.md", "SHA-224 or an unusual RSA-PSS salt", _below_root(_has_unusual_signature)),
-    Limit("why.md", "a certificate of X.509 v2", _below_root(lambda each: each.version == 2)),
-    Limit("why.md", "a date before 1970", _below_root(lambda each: each.years[0] < 1970)),
-    Limit("why.md", "a listed device's own signature is invalid or made with SHA-1", _has_bad_self_signature),
-    Limit("why.md", "only its `nsCertType` marks it as a CA", _has_root_without_ca_flag, is_new=True),
+    Limit("limitations.md", "an RSA-PSS key", _in_path(lambda each: each.key.kind.startswith("RSA-PSS"))),
+    Limit(
+        "limitations.md", "another curve than P-256, P-384, P-521 and Ed25519", _in_path(lambda each: each.key.kind in UNSUPPORTED_CURVES)
+    ),
+    Limit("limitations.md", "SHA-224 or an unusual RSA-PSS salt", _below_root(_has_unusual_signature)),
+    Limit("limitations.md", "a certificate of X.509 v2", _below_root(lambda each: each.version == 2)),
+    Limit("limitations.md", "a date before 1970", _below_root(lambda each: each.years[0] < 1970)),
+    Limit("limitations.md", "a listed device's own signature is invalid or made with SHA-1", _has_bad_self_signature),
+    Limit("limitations.md", "only its `nsCertType` marks it as a CA", _has_root_without_ca_flag, is_new=True),
 )
 
 DIFFERENCES = (PARTIAL_CHAIN, OTHER_PATH, *TOLERANCES, *LIMITS)

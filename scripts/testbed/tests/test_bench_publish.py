@@ -15,7 +15,7 @@ from ..bench.results import Measured, Results
 from ..bench.rows import BYTES, PUBLISHED
 from ..bench.run import REPOSITORY
 
-PAGES = ("README.md", "docs/performance.md")
+PAGES = ("README.md", "docs/performance.md", "docs/contributors/measuring.md")
 COSTS = {
     "qos1-plain": 30,
     "qos1-tls": 36,
@@ -51,7 +51,7 @@ def scale(results: Results, row: str, contender: str, factor: float) -> None:
 
 @pytest.fixture
 def repository(tmp_path: Path) -> Path:
-    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs/contributors").mkdir(parents=True)
     for page in PAGES:
         shutil.copy(REPOSITORY / page, tmp_path / page)
     return tmp_path
@@ -90,13 +90,13 @@ def test_a_contradiction_is_named_and_nothing_is_written(reason: str, repository
     assert all((repository / page).read_text() == (REPOSITORY / page).read_text() for page in PAGES)
 
 
-def test_stored_results_fill_both_pages(repository: Path) -> None:
+def test_stored_results_fill_all_pages(repository: Path) -> None:
     generated().save(repository)
-    readme, page = (repository / name for name in PAGES)
+    readme, page, method = (repository / name for name in PAGES)
     publish(Results.load(repository), repository)
     assert re.search(r"\| CPU time of a message without TLS \| 0\.\d\d \| equal \| 0\.\d\d \|", readme.read_text())
     assert re.search(r"\| clients that are in after 60 s( \| \d+ %){5} \|", page.read_text())
-    assert "CPU time 20 (capped), slow receivers 20 (capped), distance 3, idle tier 3, latency 20 (capped), memory 3," in page.read_text()
+    assert "CPU time 20 (capped), slow receivers 20 (capped), distance 3, idle tier 3, latency 20 (capped), memory 3," in method.read_text()
     once = page.read_text()
     publish(generated(), repository)
     assert page.read_text() == once
