@@ -60,7 +60,7 @@ def commands(text):
 
 
 async def test_the_readme_leads_to_three_instances_with_tls_and_a_client(bed, shell):
-    section = (REPOSITORY / "README.md").read_text().split("\n## Three instances on one host\n")[1]
+    section = (REPOSITORY / "README.md").read_text().split("\n### High availability with DNS round-robin\n")[1]
     block = section.split("```sh\n")[1].split("```")[0]
     lines = block.splitlines()
     assert len(lines) <= COMMANDS_MAX
