@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import time
 
 import pytest
 from playwright.async_api import expect
@@ -13,10 +14,13 @@ from .script import Layout
 from .site import Site
 from .stream import Target
 from .tidegate import Tidegate
+from .tier import Endpoint
 
 # Emptying a broker at one connection a second outlasts the longest wait for the page.
 CLIENTS_PER_BROKER = 40
 MARKUP = "<img/src=x>"
+NO_VALUE = "\N{EN DASH}"
+LEGEND = "Legend of each broker"
 
 expect.set_options(timeout=1000 * SETUP_TIMEOUT_S)
 
@@ -86,6 +90,9 @@ async def test_it_shows_brokers_and_members_and_then_their_failures(site, page):
     await expect(cells(page, "Brokers of pool brokers", site.tier.endpoints[0].address).nth(1)).to_contain_text("down")
     await expect(cells(page, "Instances", "lb-0").nth(1)).to_contain_text("lost")
     await expect(page.get_by_text("All is well")).to_have_count(0)
+    # The clients were all on the lost instance.
+    await expect(cells(page, "Instances", "lb-0").nth(2)).to_have_text(NO_VALUE)
+    await expect(page.get_by_role("definition").first).to_have_text("0")
 
 
 async def test_it_shows_the_closing_job_of_another_member(site, page, tmp_path):
@@ -97,7 +104,7 @@ async def test_it_shows_the_closing_job_of_another_member(site, page, tmp_path):
         await page.reload()
         job = cells(page, "Connections that are being closed", "lb-0")
         await expect(job).to_contain_text([f"empty {address}", "lb-0", re.compile(r"^\d+$"), re.compile(r"^\d+$"), "up to 1 a second"])
-        await expect(cells(page, "Orders and bans", address).first).to_have_text("drain")
+        await expect(cells(page, "Overrides and bans", address).first).to_have_text("drain")
     finally:
         command.kill()
 
@@ -108,4 +115,102 @@ async def test_a_client_id_with_markup_is_found_and_shown_as_text(page):
     found = page.get_by_label("What was found")
     await expect(found).to_contain_text(f"{MARKUP}7")
     await expect(found).to_contain_text("lb-0")
+    await expect(page.locator("img")).to_have_count(0)
+
+
+async def rewrite(page, resource, change):
+    """From now on, the page gets one response of the API as `change` has edited it."""
+    response = await page.request.get(f"{page.url}api/v1/{resource}")
+    answer = await response.json()
+    change(answer)
+    await page.route(f"**/api/v1/{resource}*", lambda route: route.fulfill(json=answer))
+
+
+async def pretend_brokers(page, present, removed=0):
+    """Broker N has N clients, and the first one has failures too. The removed ones had more of everything. Returns all addresses."""
+    addresses = [f"192.168.100.{100 + number}:1883" for number in range(present + removed)]
+
+    def pools(answer):
+        pool = answer["pools"][0]
+        pool["endpoints"] = [pool["endpoints"][0] | {"address": addresses[n], "cluster_connections": n} for n in range(present)]
+
+    def past(number):
+        values = [number] * 6 if number < present else [500] * 3 + [None] * 3
+        series = dict.fromkeys(("connections", "connects_per_s", "connack_median_ms"), values)
+        failures = [int(number == 0)] * 6 if number < present else values
+        return series | {"pool": "brokers", "address": addresses[number], "failures_per_s": failures}
+
+    await rewrite(page, "pools", pools)
+    await rewrite(page, "history", lambda answer: answer.update(instances=[], endpoints=[past(n) for n in range(len(addresses))]))
+    await page.reload()
+    return addresses
+
+
+async def test_a_removed_broker_has_a_past_and_no_current_values(page):
+    *_, removed = await pretend_brokers(page, 2, removed=1)
+    await expect(cells(page, LEGEND, removed)).to_have_text([f"removed {removed}", *[NO_VALUE] * 4])
+    await expect(page.get_by_role("definition").nth(3)).to_have_text("1 ms")
+    await page.get_by_label("Moment").fill("0")
+    await expect(cells(page, LEGEND, removed)).to_have_text([f"removed {removed}", "500", "500", "500", "500 ms"])
+
+
+async def test_rates_disappear_when_their_request_fails(page):
+    addresses = await pretend_brokers(page, 3)
+    rate = cells(page, "Brokers of pool brokers", addresses[2]).nth(3)
+    await expect(rate).to_have_text("2")
+    await page.route("**/api/v1/history*", lambda route: route.abort())
+    await expect(rate).to_have_text(NO_VALUE)
+
+
+@pytest.mark.parametrize(("present", "removed", "named"), [(3, 0, range(3)), (6, 0, range(6)), (30, 4, [0, 25, 26, 27, 28, 29])])
+async def test_the_plots_share_a_legend_of_the_highest_brokers(page, present, removed, named):
+    addresses = await pretend_brokers(page, present, removed)
+    legend = page.get_by_role("table", name=LEGEND)
+    await expect(legend.locator("td:first-child")).to_have_text([addresses[number] for number in named])
+
+    colours = "all => all.map(canvas => canvas.plot.lines.map(line => line.colour).filter(colour => colour !== '--line'))"
+    swatches = [colour for (colour,) in await legend.locator("canvas").evaluate_all(colours)]
+    assert len(set(swatches)) == len(named)
+    assert await page.get_by_role("img", name="of each broker").evaluate_all(colours) == [swatches] * 4
+    for width in (1280, 390):
+        await page.set_viewport_size({"width": width, "height": 800})
+        assert await page.evaluate("document.documentElement.scrollWidth") <= width
+        assert await legend.locator("td, th").evaluate_all("all => all.every(cell => cell.scrollWidth <= cell.clientWidth)")
+
+
+async def test_nothing_that_is_folded_hides_a_broker_that_is_down(site, page):
+    # More than the table shows by itself. No broker listens at these addresses.
+    dead = [Endpoint(f"{site.network}.2.{200 + number}", weight=1) for number in range(14)]
+    site.tier.endpoints += dead
+    await site.tier.reload()
+    worse = [{"level": "error", "text": f"fault {number}", "advice": "", "for_s": None} for number in range(3)]
+    await rewrite(page, "problems", lambda answer: answer.update(problems=worse + answer["problems"]))
+    problems = page.get_by_role("region", name="Problems")
+    await expect(problems.get_by_role("listitem")).to_contain_text(["fault 0", "fault 1", "fault 2"])
+    for endpoint in dead:
+        await expect(problems).to_contain_text(endpoint.address)
+        await expect(cells(page, "Brokers of pool brokers", endpoint.address).nth(1)).to_contain_text("down")
+        await expect(cells(page, LEGEND, endpoint.address).first).to_have_text(f"down {endpoint.address}")
+
+
+async def test_events_are_sentences_and_a_burst_hides_no_rare_one(page):
+    texts = [
+        'broker state changed endpoint=10.0.0.1:1883 to=down why="connection refused"',
+        'levelling of instances stopped closed=23 why="the emptier instances gain no clients"',
+        # More than the page keeps.
+        *(f'two clients use the same client id client_id="{MARKUP}{number}"' for number in range(3500)),
+    ]
+    start_ms = 1000 * (int(time.time()) - 60)
+    events = [{"instance": "lb-0", "number": n, "at_ms": start_ms + n, "level": "warn", "text": text} for n, text in enumerate(texts)]
+    await rewrite(page, "events", lambda answer: answer.update(events=events))
+    await page.reload()
+    rows = page.get_by_role("region", name="Events").get_by_role("listitem")
+    rare = [
+        "rebalancing of instances stopped after closing 23 connections: the emptier instances gain no clients",
+        "broker 10.0.0.1:1883 is down: connection refused",
+    ]
+    await expect(rows).to_contain_text([f"(client id: {MARKUP}3499)", *rare])
+    await expect(rows).to_have_count(3 + len(rare))
+    await page.get_by_role("button", name="earlier like this").click()
+    await expect(rows).to_have_count(100 + len(rare))
     await expect(page.locator("img")).to_have_count(0)

@@ -28,6 +28,7 @@ const SOURCES: &str = concat!(
     include_str!("page/problems.js"),
     include_str!("page/brokers.js"),
     include_str!("page/instances.js"),
+    include_str!("page/legend.js"),
     include_str!("page/timeline.js"),
     include_str!("page/busiest.js"),
     include_str!("page/orders.js"),

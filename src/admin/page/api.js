@@ -23,7 +23,7 @@ const getIfKnown = (path, patience) =>
     if (error.status === 404 || error.status === 400) return null;
     throw error;
   });
-// For requests that query other members. Returns undefined on a timeout or failure, so the page keeps its previous data.
+// For requests that query other members. Returns undefined on a timeout or failure.
 const getLater = path =>
   getIfKnown(path, 3 * PATIENCE_MS).catch(error => {
     if (error.status === 401) throw error;

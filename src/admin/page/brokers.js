@@ -1,14 +1,22 @@
 // 2. Do the brokers accept clients?
 
 // States have the names that the commands print. These need more words.
-const STATES = { half_open: "on trial", unproven: "not probed yet", vanished: "gone from DNS" }, BROKERS_SHOWN = 12;
-// [heading, values, their present value, minimum scale, whether a value above zero is bad]
+const STATES = { half_open: "one failure ejects it", unproven: "no health check yet", vanished: "gone from DNS" }, BROKERS_SHOWN = 12;
+// [heading, values, format of a value, minimum scale, whether a value above zero is bad]
 const BROKER_PLOTS = [
-  ["clients", broker => [broker.connections], null, 5],
-  ["connects / s", broker => [broker.connects_per_s], ([connects]) => short(current(connects)), 1],
-  ["failed / s", broker => [broker.failures_per_s], ([failures]) => short(current(failures)), 1, true],
-  ["CONNACK", broker => [broker.connack_median_ms], ([medians]) => milliseconds(last(medians)), 10],
+  ["clients", broker => broker.connections, short, 5],
+  ["connects / s", broker => broker.connects_per_s, short, 1],
+  ["failed / s", broker => broker.failures_per_s, short, 1, true],
+  ["CONNACK", broker => broker.connack_median_ms, milliseconds, 10],
 ];
+// Whatever folds or summarises brokers still names these.
+const isDown = endpoint => ["down", "ejected"].includes(endpoint.state) || endpoint.failing;
+// The current value of each plot. Only a new client measures the latency, so it holds for a minute, unless the broker is down.
+const brokerNow = (pool, endpoint) => {
+  const broker = minute.brokerOf(pool.name, endpoint.address);
+  const latency = isDown(endpoint) ? null : last(broker.connack_median_ms);
+  return [endpoint.cluster_connections, current(broker.connects_per_s), current(broker.failures_per_s), latency];
+};
 const toneOf = endpoint =>
   endpoint.state === "up" && !endpoint.failing ? "ok" : endpoint.healthy || endpoint.eligible || endpoint.drain ? "warn" : "bad";
 const takes = endpoint => endpoint.eligible && !endpoint.failing;
@@ -19,11 +27,7 @@ const line = (...parts) => parts.some(Boolean) && make("div", "soft", ...parts);
 const brokerRow = (pool, endpoint, plots) => {
   const { address } = endpoint, data = { address, pool: pool.name };
   const others = endpoint.seen_by.filter(sight => sight.healthy !== endpoint.healthy).map(sight => sight.member);
-  const [connections, ...rest] = plots(
-    count(endpoint.cluster_connections),
-    hours.brokerOf(pool.name, address),
-    minute.brokerOf(pool.name, address),
-  );
+  const [connections, ...rest] = plots(hours.brokerOf(pool.name, address), brokerNow(pool, endpoint));
   connections.append(share(endpoint.cluster_connections, endpoint.max_connections));
   return [
     address,
@@ -79,17 +83,20 @@ const poolFacts = pool => {
       "p",
       "soft",
       counted(level.connections, "connection") + " above the brokers' shares. ",
-      level.obstacle ? "They cannot be moved now: " + level.obstacle + "." : button("Level", "level", { pool: pool.name }),
+      level.obstacle ? "They cannot be moved now: " + level.obstacle + "." : button("Rebalance", "level", { pool: pool.name }),
     ),
   ];
 };
 const shownWhole = new Set();
+const worstOf = endpoints => {
+  const down = endpoints.filter(isDown);
+  const rest = ["bad", "warn", "ok"].flatMap(tone => endpoints.filter(endpoint => !isDown(endpoint) && toneOf(endpoint) === tone));
+  return [...down, ...rest].slice(0, Math.max(BROKERS_SHOWN, down.length));
+};
 const showPool = pool => {
-  const plots = plotsOf(BROKER_PLOTS, pool.endpoints.map(endpoint => hours.brokerOf(pool.name, endpoint.address))),
-    isCut = pool.endpoints.length > BROKERS_SHOWN && !shownWhole.has(pool.name);
-  const endpoints = isCut
-    ? ["bad", "warn", "ok"].flatMap(tone => pool.endpoints.filter(endpoint => toneOf(endpoint) === tone)).slice(0, BROKERS_SHOWN)
-    : pool.endpoints;
+  const plots = plotsOf(BROKER_PLOTS, pool.endpoints.map(endpoint => hours.brokerOf(pool.name, endpoint.address)));
+  const endpoints = pool.endpoints.length > BROKERS_SHOWN && !shownWhole.has(pool.name) ? worstOf(pool.endpoints) : pool.endpoints;
+  const isCut = endpoints.length < pool.endpoints.length;
   const part = make(
     "div",
     "pool",

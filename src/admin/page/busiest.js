@@ -20,13 +20,13 @@ const cause = busy =>
   reasonWords(busy.last_reason) + ", " + span(busy.last_ago_s) + " ago" +
   (busy.instances.length ? ", on " + busy.instances.join(", ") : "");
 const showBusiest = () => {
-  // `often` is null if this instance does not count it.
+  // `often` is null if this instance does not count it. Either is undefined after a failed request.
   const { busiest: often, clients } = busiest;
   const top = (valueOf, words) => {
     const sorted = often.filter(busy => valueOf(busy)).sort((a, b) => valueOf(b) - valueOf(a)).slice(0, BUSIEST);
     return sorted.map(busy => entry(busy.kind, busy.name, words(busy), valueOf(busy) / valueOf(sorted[0]), cause(busy)));
   };
-  const sum = client => client.from_client_bytes + client.to_client_bytes, largest = Math.max(1, ...clients.map(sum));
+  const sum = client => client.from_client_bytes + client.to_client_bytes, largest = Math.max(1, ...(clients || []).map(sum));
   fill(
     "rankings",
     often && ranking(
@@ -41,7 +41,7 @@ const showBusiest = () => {
       top(busy => busy.refused, busy => counted(busy.refused, "time")),
       "No client was refused.",
     ),
-    ranking(
+    clients && ranking(
       "Move most bytes",
       "connected clients",
       clients.slice(0, BUSIEST).map(client =>

@@ -46,12 +46,12 @@ const DEEDS = {
     ["for", "reason"],
   ],
   level: [
-    "Level pool",
+    "Rebalance pool",
     ({ pool }) => {
       const { level } = pools.find(one => one.name === pool);
       return "Brokers that have more than their share lose " + counted(level.connections, "connection") + ", " + level.rate +
         " a second. These clients reconnect, and go to the brokers " +
-        "that have too few. No order stays in force, so there is nothing to undo.";
+        "that have too few. No override stays active, so there is nothing to undo.";
     },
     ({ pool }) => ["POST", path("pools", pool, "level")],
     [],

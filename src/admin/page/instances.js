@@ -1,10 +1,10 @@
 // 3. Are the instances healthy?
 
 const HOST_PLOTS = [
-  ["clients", host => [host.connections], null, 5],
-  ["refused / s", host => [host.refused_per_s], ([refused]) => short(current(refused)), 1, true],
-  ["CPU, % of a core", host => [host.cpu_percent], ([cpu]) => short(last(cpu)), 10],
-  ["memory, MB", host => [host.memory_mb], ([memory]) => short(last(memory)), 50],
+  ["clients", host => host.connections, short, 5],
+  ["refused / s", host => host.refused_per_s, short, 1, true],
+  ["CPU, % core", host => host.cpu_percent, short, 10],
+  ["memory, MB", host => host.memory_mb, short, 50],
 ];
 const MEMBER_STATES = {
   alive: ["ok"],
@@ -19,6 +19,15 @@ const MEMBER_STATES = {
 const stateOf = member => member.deaf ? "deaf" : member.removed ? "removed" : member.state;
 const missingRow = seed => ({ id: seed.id || seed.address, address: seed.address, state: "missing", uncounted: true });
 const isInstance = member => ["alive", "indirect"].includes(member.state);
+// The API keeps the last count of a lost instance, whose clients have long moved to the others.
+const isRunning = member => !["lost", "gone", "missing"].includes(member.state);
+const clientCount = () => members.filter(isRunning).reduce((sum, member) => sum + member.connections, 0);
+// The current value of each plot.
+const hostNow = member => {
+  const host = isRunning(member) ? minute.hostOf(member.id) : {};
+  const clients = isRunning(member) && !member.uncounted ? member.connections : null;
+  return [clients, current(host.refused_per_s), current(host.cpu_percent), current(host.memory_mb)];
+};
 const showInstances = () => {
   const rows = [...members, ...missing.map(missingRow)];
   const here = members.find(member => member.self) || {}, plots = plotsOf(HOST_PLOTS, members.map(member => hours.hostOf(member.id)));
@@ -37,7 +46,7 @@ const showInstances = () => {
           member.id,
           make("div", "", make("strong", "", foreign(member.id)), member.self ? line("you are here") : line(code(member.address))),
           make("div", "", verdict(tone, stateOf(member)), line(words || member.state === "lost" && "silent for " + span(member.record_age_ms / 1000))),
-          ...plots(member.uncounted ? "?" : count(member.connections), hours.hostOf(member.id), minute.hostOf(member.id)),
+          ...plots(hours.hostOf(member.id), hostNow(member)),
           make(
             "div",
             "",

@@ -23,14 +23,14 @@ const tell = (section, words, isBad) => {
 const figure = (label, value) => make("div", "", make("dt", "", label), make("dd", "", value));
 const showFigures = status => {
   const brokers = [...minute.brokers.values()],
-    hosts = [...minute.hosts.values()],
+    hosts = members.filter(isRunning).flatMap(member => minute.hosts.get(member.id) || []),
     sum = (all, valuesOf) => all.length ? all.reduce((sum, one) => sum + (current(valuesOf(one)) || 0), 0) : null;
-  const slowest = most(brokers.map(broker => last(broker.connack_median_ms))),
+  const slowest = most(pools.flatMap(pool => pool.endpoints.map(endpoint => brokerNow(pool, endpoint).at(-1)))),
     traffic = sum(hosts, host => host.bytes_per_s),
     refused = sum(hosts, host => host.refused_per_s);
   fill(
     "figures",
-    figure("clients", count(members.reduce((sum, member) => sum + member.connections, 0))),
+    figure("clients", count(clientCount())),
     figure("connects / s", short(sum(brokers, broker => broker.connects_per_s))),
     figure("refused / s", make("span", refused ? "bad" : "", short(refused))),
     figure("CONNACK", milliseconds(slowest)),
@@ -42,12 +42,13 @@ const showVerdict = status => {
   const { problems } = tier,
     // Members of the first release report no commit, and do not support these queries.
     silent = silentOnes(tier.members || []).filter(name => members.some(member => member.id === name && member.commit && member.state === "alive"));
-  const clients = members.reduce((sum, member) => sum + member.connections, 0);
+  const endpoints = pools.flatMap(pool => pool.endpoints), down = endpoints.filter(isDown);
   showProblems(
     problems,
-    "All is well. " + counted(clients, "client") + " on " + counted(pools.reduce((sum, pool) => sum + pool.endpoints.length, 0), "broker") +
+    (down.length ? "" : "All is well. ") + counted(clientCount(), "client") + " on " + counted(endpoints.length - down.length, "broker") +
       ", served by " + counted(members.filter(isInstance).length, "instance") + ".",
     silent.length && listed(silent) + " did not answer, so problems there may be missing.",
+    [...new Set(down.map(endpoint => endpoint.address))],
   );
   document.title =
     (problems.length ? (problems[0].level === "error" ? "✖ " : "▲ ") + beginning(visible(problems[0].text), 60) + " · " : "") + status.name;
@@ -63,6 +64,7 @@ const showState = () => {
   showFigures(status);
   showBrokers();
   showInstances();
+  if (hours.version) showTracks(events.groups);
   showName(latest.name);
   showOrders(drains, bans);
   showJobs([...status.closing || [], ...tierJobs.filter(job => job.instance !== selfName)]);
@@ -149,23 +151,31 @@ const verdicts = repeat(PROBLEMS_MS, async isCurrent => {
   tier = found;
   showState();
 });
+// If there are too many events, the most frequent topics lose their oldest ones.
+const thinned = sorted => {
+  const ranks = ranksOf(sorted.map(([, event]) => topicOf(event.text)));
+  const kept = new Set([...sorted.keys()].reverse().sort((one, other) => ranks[one] - ranks[other]).slice(0, EVENTS_KEPT));
+  return sorted.filter((_, index) => kept.has(index));
+};
 const remember = answer => {
-  for (const event of answer.events) events.all.set([event.instance, event.number, event.at_ms].join(), event);
+  for (const event of answer?.events || []) events.all.set([event.instance, event.number, event.at_ms].join(), event);
   const sorted = [...events.all].filter(([, event]) => event.at_ms > Date.now() - DAY_MS).sort(([, event], [, next]) =>
     event.at_ms - next.at_ms
-  ).slice(-EVENTS_KEPT);
-  events.all = new Map(sorted);
+  );
+  events.all = new Map(thinned(sorted));
   events.groups = groups(events.all.values());
   events.until = sorted.reduce((_, [, event]) => event.at_ms, 0);
 };
 const whole = repeat(TIER_MS, async isCurrent => {
   if (isLocked || !latest) return;
-  const day = at("day").checked, since = Math.max(0, Math.min(events.until, Date.now()) - SKEW_MS);
+  // With `since` above zero, the limit of the API leaves out repeated events, and not the oldest ones.
+  const day = at("day").checked, since = Math.max(1, Math.min(events.until, Date.now()) - SKEW_MS);
   const isFirst = hours.version === 0;
   // Show each response as it arrives, because a member that hangs delays some of them.
   const part = async (path, take, ...shows) => {
     const answer = await getLater(path);
-    if (answer === undefined || !isCurrent()) return;
+    // After a failure, old values must not pass for current ones. They stay only while the whole page is marked as stale.
+    if ((answer === undefined && trouble) || !isCurrent()) return;
     take(answer);
     for (const show of shows) show();
   };
@@ -176,14 +186,14 @@ const whole = repeat(TIER_MS, async isCurrent => {
       // In the first minutes, coarse steps would give only a few dots.
       "history?tier&" + (day ? "span=24h&points=240" : "span=1h&points=" + (latest.status.uptime_s < 600 ? 360 : 120)),
       answer => {
-        hours = curves(answer, hours.version + 1);
+        if (answer !== undefined) hours = curves(answer, hours.version + 1);
       },
       showState,
       showTimeline,
     ),
     part("events?tier&limit=1000&since=" + since, remember, showTimeline),
     part("clients?tier&sort=connects&limit=100", answer => busiest.busiest = answer && answer.busiest, showBusiest),
-    part("clients?tier&sort=bytes&limit=" + BUSIEST, answer => busiest.clients = answer.clients, showBusiest),
+    part("clients?tier&sort=bytes&limit=" + BUSIEST, answer => busiest.clients = answer?.clients, showBusiest),
   ]);
   if (isFirst) follow();
 });
@@ -220,6 +230,9 @@ document.addEventListener("click", press => {
   } else if (deed === "whole") {
     shownWhole.add(data.pool);
     showBrokers();
+  } else if (deed === "unfold") {
+    unfolded.add(data.topic);
+    showTimeline();
   } else if (deed) open(deed, data);
 });
 for (const id of ["hour", "day"]) at(id).addEventListener("change", whole.run);

@@ -1,4 +1,4 @@
-// 6. Which orders and bans are active?  7. Which listeners are open?
+// 6. Which runtime overrides and bans are active?  7. Which listeners are open?
 
 const BANS_SHOWN = 50;
 const ends = seconds => seconds === null ? "until it is revoked" : "for another " + span(seconds);
@@ -28,11 +28,11 @@ const showOrders = (drains, bans) => {
       ],
     ),
   );
-  tell("orders", rows.length ? counted(drains.length, "order") + ", " + counted(bans.length, "ban") : "none");
+  tell("orders", rows.length ? count(drains.length + bans.length) + " active" : "none");
   fill(
     "order-list",
     rows.length
-      ? table("Orders and bans", [["order", "verdict"], ["broker or address"], ["since"], ["holds"], ["reason", "why"], ["", "acts"]], rows)
+      ? table("Overrides and bans", [["override", "verdict"], ["broker or address"], ["since"], ["active"], ["reason", "why"], ["", "acts"]], rows)
       : make("p", "soft", "No drains, no changed weights or limits, and no bans."),
     bans.length > BANS_SHOWN
       ? make("p", "soft", prose("The first " + BANS_SHOWN + " of " + count(bans.length) + " bans; `tidegate bans` lists all."))
@@ -51,7 +51,7 @@ const showJobs = jobs =>
         [["closing", "verdict"], ["instance"], ["closed"], ["left"], ["state", "why"]],
         jobs.map(job => [
           [job.instance, job.cause, job.pool, job.target].join(),
-          make("div", "", make("strong", "", job.cause), " ", foreign(job.target || ""), job.pool && line("pool " + job.pool)),
+          make("div", "", make("strong", "", job.cause.replace(/^level/, "rebalance")), " ", foreign(job.target || ""), job.pool && line("pool " + job.pool)),
           foreign(job.instance),
           count(job.closed),
           count(job.left),

@@ -11,7 +11,7 @@ const roundUp = value => {
 const highest = (lists, least) => roundUp(lists.flat().reduce((most, value) => Math.max(most, value || 0), least));
 const known = values => (values || []).filter(value => value !== null);
 const last = values => known(values).at(-1) ?? null;
-// Rates are those of the last step, as in the commands.
+// Current values are those of the last step, as in the commands.
 const current = values => values?.at(-1) ?? null;
 const most = values => known(values).length ? Math.max(...known(values)) : null;
 
@@ -118,21 +118,16 @@ const canvas = (kind, plot, name) =>
 // Table cells with the current value above its history. All rows of a column share one scale, so that they can be compared.
 const headings = plots => plots.map(([heading]) => [heading, "plot"]);
 const plotsOf = (plots, pasts) => {
-  const scales = plots.map(([, valuesOf, , least]) => highest(pasts.flatMap(valuesOf).filter(Boolean), least));
-  return (connections, past, now) =>
+  const scales = plots.map(([, valuesOf, , least]) => highest(pasts.map(valuesOf), least));
+  return (past, now) =>
     plots.map(([, valuesOf, words, , isBad], index) => {
-      const tone = isBad && current(valuesOf(now)[0]) ? "bad" : "",
-        lines = valuesOf(past).filter(Boolean).map((values, index) => ({
-          values,
-          colour: tone ? "--bad" : "--tide",
-          isFilled: !index,
-          width: index ? 1 : 1.5,
-        }));
+      const tone = isBad && now[index] ? "bad" : "";
+      const line = { values: valuesOf(past), colour: tone ? "--bad" : "--tide", isFilled: true };
       return make(
         "div",
         "",
-        make("span", "now " + tone, words ? words(valuesOf(now)) : connections),
-        lines.length && canvas("", { version: hours.version, most: scales[index], lines }, ""),
+        make("span", "now " + tone, words(now[index])),
+        line.values && canvas("", { version: hours.version, most: scales[index], lines: [line] }, ""),
       );
     });
 };

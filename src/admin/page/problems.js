@@ -5,7 +5,7 @@ const SECTIONS = {
   instances: "Instances",
   timeline: "Last 24 hours",
   busiest: "Busiest clients",
-  orders: "Orders and bans",
+  orders: "Overrides and bans",
   listeners: "Listeners",
 };
 const problemOf = (level, section, text, advice = "") => ({ level, section, text, advice, instance: "", for_s: null });
@@ -45,14 +45,18 @@ const showProblem = problem => {
   item.dataset.key = problem.level + beginning(problem.text, 300);
   return item;
 };
-const showProblems = (problems, calm, note) => {
+// `down` has the addresses of the brokers that are down. Their problem may be folded away, or be a summary, so they get a line of their own.
+const showProblems = (problems, calm, note, down = []) => {
+  const shown = showsAllProblems ? problems : problems.slice(0, PROBLEMS_SHOWN);
+  const areNamed = down.every(address => shown.some(problem => problem.text.startsWith("broker " + address + " ")));
   const errors = problems.filter(problem => problem.level === "error").length, more = problems.length - PROBLEMS_SHOWN;
   at("icon").href = at("icon").href.replace(/%23\w{6}/, errors ? "%23c62f20" : problems.length ? "%23b87400" : "%230d8478");
   fill(
     "problem-list",
     problems.length
-      ? make("ul", "", problems.slice(0, showsAllProblems ? Infinity : PROBLEMS_SHOWN).map(showProblem))
+      ? make("ul", "", shown.map(showProblem))
       : make("p", "calm", make("span", "sign", "✔"), make("span", "", calm)),
+    !areNamed && make("p", "more bad", counted(down.length, "broker") + " down or failing: " + listed(down)),
     more > 0 && make("p", "more", button(showsAllProblems ? "Show fewer" : "Show " + more + " more", "more", {}, "plain")),
     note && make("p", "more soft", note),
   );

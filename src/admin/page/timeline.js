@@ -1,7 +1,7 @@
 // 4. What happened when? All plots share one time axis, and their legends show the values at one selected moment.
 
-const LANES = { brokers: "Brokers", members: "Instances", orders: "Orders", bans: "Bans", other: "Other" };
-const LEGEND = 4, EVENTS_SHOWN = 100, SAME_MS = 15000, POINTS_MIN = 6;
+const LANES = { brokers: "Brokers", members: "Instances", orders: "Overrides", bans: "Bans", other: "Other" };
+const REPEATS_SHOWN = 3, REPEATS_UNFOLDED = 100, SAME_MS = 15000, POINTS_MIN = 6;
 
 // Indexes a response of /history by instance and broker.
 const curves = (answer, number) => {
@@ -28,7 +28,7 @@ const curves = (answer, number) => {
     brokerOf: (pool, address) => brokers.get(pool + " " + address) || {},
   };
 };
-// `moment` is the selected time and `pointed` the time under the pointer. If both are null, the legends show the latest values. They are
+// `moment` is the selected time and `pointed` the time under the pointer. If both are null, the legends show the current values. They are
 // times rather than positions, so they stay valid when the plots advance or show another span.
 let hours = curves(null, 0), minute = curves(null, 0), moment = null, pointed = null;
 const chosen = () => pointed ?? moment;
@@ -48,14 +48,30 @@ const kindOf = text =>
     : /^problem .* pool=/.test(text) || /^(an? |no |closed connections of )?(healthy )?(endpoint|client gets|clients can|broker|look-up)/.test(text)
     ? "brokers"
     : "other";
-const UNTOLD = ["peer", "generation", "addr", "hint"];
-const told = text => {
+const UNTOLD = ["peer", "generation", "addr", "hint", "why"];
+const parsed = text => {
   const fields = {};
   const message = text.replace(/ (\w+)=("(?:[^"\\]|\\.)*"|[^\s"]+)/g, (_, name, value) => {
     fields[name] = value.startsWith('"') ? value.slice(1, -1).replace(/\\(["\\])/g, "$1") : value;
     return "";
   });
+  return [message, fields];
+};
+// Events of one topic repeat each other. Clients are no part of it, but brokers are: one that flaps must not hide another's death.
+const topicOf = text => {
+  const [message, { cause, endpoint, member, to, state }] = parsed(text);
+  return [message, cause, endpoint, member, to, state].join();
+};
+// For each entry, the number of later ones that are equal.
+const ranksOf = topics => {
+  const seen = new Map();
+  return [...topics].reverse().map(topic => seen.set(topic, (seen.get(topic) ?? -1) + 1).get(topic)).reverse();
+};
+const told = text => {
+  const [message, fields] = parsed(text);
   const { endpoint, network, member, what, on } = fields;
+  const why = fields.why ? ": " + fields.why : "";
+  const closed = " after closing " + counted(fields.closed, "connection");
   // Earlier releases write endpoint and member.
   const words = text => text.replace("endpoint", "broker").replace("member", "instance");
   const [, warning] = message.split("operator changed an endpoint");
@@ -63,10 +79,13 @@ const told = text => {
   // An empty sentence is not worth a row.
   const sentence = {
     problem: fields.text,
-    "broker state changed": "broker " + endpoint + " is " + fields.to + (fields.why ? ": " + fields.why : ""),
+    "broker state changed": "broker " + endpoint + " is " + fields.to + why,
     "operator changed a ban": "operator: " + (on === "false" ? "unban " : "ban ") + network,
     "operator closes connections": "operator: disconnect " + fields.whom,
-    "operator levels a pool": "operator: level " + fields.pool,
+    "operator levels a pool": "operator: rebalance " + fields.pool,
+    "operator levels the instances": "operator: rebalance the instances",
+    "levelling of instances stopped": "rebalancing of instances stopped" + closed + why,
+    "instances are level": "instances are balanced" + closed,
     "operator requests a reload": /check/i.test(fields.order) ? "" : "operator: reload " + (member || ""),
     "order written": "",
     "ban written": "",
@@ -76,9 +95,10 @@ const told = text => {
     "instance lost": "instance " + member + " is lost",
   }[message === "member" ? "instance state changed" : words(message)];
   const rest = Object.entries(fields).filter(([name, value]) => value && !UNTOLD.includes(name)).map(([name, value]) =>
-    words(name).replaceAll("_", " ") + " " + value
+    words(name).replaceAll("_", " ") + ": " + value
   );
-  return sentence === undefined ? [message + (rest.length ? " (" + rest.join(", ") + ")" : "")] : [sentence, fields.reason];
+  if (sentence !== undefined) return [sentence, fields.reason];
+  return [message.replace(/^levelling/, "rebalancing") + why + (rest.length ? " (" + rest.join(", ") + ")" : "")];
 };
 // `events` are sorted by time.
 const groups = events => {
@@ -96,6 +116,7 @@ const groups = events => {
     const fresh = {
       text,
       reason,
+      topic: topicOf(event.text),
       kind: kindOf(event.text),
       isBad,
       at: event.at_ms,
@@ -107,6 +128,20 @@ const groups = events => {
     found.push(fresh);
   }
   return found;
+};
+// Keeps the latest groups of each topic, so that a burst hides no rare event. `earlier` counts those that are left out before a group.
+const unfolded = new Set();
+const folded = found => {
+  const topics = found.map(group => group.topic);
+  const later = ranksOf(topics), earlier = ranksOf(topics.reverse()).reverse();
+  return found.flatMap((group, index) => {
+    const room = (unfolded.has(group.topic) ? REPEATS_UNFOLDED : REPEATS_SHOWN) - later[index];
+    return room > 0 ? { ...group, earlier: room === 1 ? earlier[index] : 0 } : [];
+  });
+};
+const repeatsOf = ({ topic, earlier }) => {
+  const words = count(earlier) + " earlier like this";
+  return [" · ", unfolded.has(topic) ? soft(words) : button(words, "unfold", { topic }, "plain")];
 };
 
 const ticks = () => {
@@ -123,77 +158,75 @@ const pointAt = () =>
     ? hours.points - 1
     : Math.min(hours.points - 1, Math.max(0, Math.round((chosen() - hours.from) / hours.length * (hours.points - 1))));
 const timeAt = () => hours.from + pointAt() / (hours.points - 1) * hours.length;
-const track = (name, kind, picture, ...legend) =>
-  make("div", "track " + kind, make("div", "name", name), picture, make("div", "legend", ...legend));
+// `pictures` are pairs of a name and a canvas, which share the legend.
+const track = (kind, pictures, legend) =>
+  make("div", "track " + kind, pictures.flatMap(([name, picture]) => [make("div", "name", name), picture]), make("div", "legend", legend));
+// The current values are those of the tables. The last point of a plot is a mean of minutes, and what was removed has only a past.
+const valuesAt = (plots, past, now) => plots.map(([, valuesOf], index) => (chosen() === null ? now?.[index] : valuesOf(past)?.[pointAt()]) ?? null);
+const brokerSeries = () =>
+  [...hours.brokers].map(([key, broker]) => {
+    const pool = pools.find(pool => pool.name === broker.pool);
+    const endpoint = pool?.endpoints.find(endpoint => endpoint.address === broker.address);
+    return {
+      key,
+      name: (endpoint ? "" : "removed ") + (pools.length > 1 ? key : broker.address),
+      past: broker,
+      values: valuesAt(BROKER_PLOTS, broker, endpoint && brokerNow(pool, endpoint)),
+      fault: endpoint && isDown(endpoint) && (chosen() === null ? "" : "now ") + (endpoint.state === "down" ? "down" : "failing"),
+    };
+  });
+const hostSeries = () =>
+  [...hours.hosts].map(([key, past]) => {
+    const member = members.find(member => member.id === key);
+    return { key, name: key, past, values: valuesAt(HOST_PLOTS, past, member && hostNow(member)) };
+  });
+const plotTrack = (noun, plots, all, shared) => {
+  if (!all.length) return "";
+  const named = namedOf(all);
+  assignLines(lineNumbers[noun], named);
+  // The named lines are drawn last, over the grey ones.
+  const layers = [...all.filter(series => !series.line), ...named];
+  const pictures = plots.map(([name, valuesOf, , least]) => {
+    const lines = layers.map(series => ({ colour: "--line", ...series.line, values: valuesOf(series.past) }));
+    const most = highest(lines.map(line => line.values), least);
+    return [name, canvas("", { ...shared, lines, most, scale: short(most) }, name + " of each " + noun + ", up to " + short(most))];
+  });
+  return track("plots", pictures, legendOf(noun, plots, named, all.length));
+};
 const showTracks = found => {
   const shared = { ticks: ticks(), moment: chosen() === null ? undefined : pointAt() / (hours.points - 1) },
     place = at => (at - hours.from) / hours.length;
   const inside = found.filter(group => group.at >= hours.from && group.at <= hours.until + 60000);
   const flags = new Set(
-    inside.filter(group => group.isBad || group.kind === "orders").map(group => Math.round(place(group.at) * 500) / 500),
+    folded(inside).filter(group => group.isBad || group.kind === "orders").map(group => Math.round(place(group.at) * 500) / 500),
   );
   const lanes = Object.entries(LANES).map(([kind, name]) => {
     const marks = inside.filter(group => group.kind === kind).map(group => ({ at: place(group.at), isBad: group.isBad }));
     return track(
-      name,
       "lane",
-      canvas("", { ...shared, marks, shape: kind }, name + ": " + counted(marks.length, "event")),
+      [[name, canvas("", { ...shared, marks, shape: kind }, name + ": " + counted(marks.length, "event"))]],
       marks.length ? soft(counted(marks.length, "event")) : "",
     );
   });
-  const plots = [...BROKER_PLOTS, ...HOST_PLOTS].map(([name, valuesOf, , least], index) => {
-    const all = index < BROKER_PLOTS.length ? hours.brokers : hours.hosts;
-    const lines = [...all.values()].map(one => ({
-      name: one.address || one.instance,
-      values: valuesOf(one).at(-1),
-      colour: "--line",
-      width: 1,
-    }));
-    if (!lines.length) return "";
-    const height = highest(lines.map(line => line.values), least),
-      valueOf = line => chosen() === null ? last(line.values) : line.values[pointAt()];
-    // If there are many lines, only the highest at this moment are coloured.
-    const isMany = lines.length > COLOURS,
-      told = isMany ? [...lines].sort((one, other) => valueOf(other) - valueOf(one)).slice(0, LEGEND) : lines;
-    told.forEach((line, index) => Object.assign(line, { colour: "--line-" + index, dash: DASHES[index], width: 1.5 }));
-    const legend = told.map(line =>
-      make(
-        "div",
-        "",
-        canvas("swatch", { most: 1, lines: [{ ...line, values: [.5, .5], width: 2 }] }, ""),
-        make("span", "of", foreign(line.name, 40)),
-        make("b", "", short(valueOf(line))),
-      )
-    );
-    return track(
-      name,
-      "",
-      canvas("", {
-        ...shared,
-        flags,
-        lines: [...lines.filter(line => !told.includes(line)), ...told],
-        most: height,
-        scale: short(height),
-      }, name + ", up to " + short(height)),
-      legend,
-      isMany && soft("highest " + LEGEND + " of " + lines.length),
-    );
-  });
-  fill("tracks", lanes, plots);
+  fill(
+    "tracks",
+    lanes,
+    plotTrack("broker", BROKER_PLOTS, brokerSeries(), { ...shared, flags }),
+    plotTrack("instance", HOST_PLOTS, hostSeries(), { ...shared, flags }),
+  );
   at("axis").plot = { ...shared, isAxis: true };
   draw(at("axis"));
 };
 const showEvents = found => {
   const kind = at("kind").value, until = moment === null ? Infinity : timeAt() + hours.length / hours.points;
-  const wanted = found.filter(group => group.at <= until && (kind === "all" || (kind === "bad" ? group.isBad : group.kind === kind)))
-    .reverse().slice(0, EVENTS_SHOWN);
+  const wanted = found.filter(group => group.at <= until && (kind === "all" || (kind === "bad" ? group.isBad : group.kind === kind)));
   fill(
     "events",
     wanted.length
       ? make(
         "ol",
         "",
-        wanted.map(group => {
+        folded(wanted).reverse().map(group => {
           const line = make(
             "li",
             group.isBad ? "warn" : "",
@@ -205,6 +238,7 @@ const showEvents = found => {
               foreign(group.text + (group.reason ? ": " + group.reason : ""), 400),
               " ",
               soft([...group.instances].sort().join(", ")),
+              group.earlier && repeatsOf(group),
             ),
           );
           line.dataset.key = group.key;
@@ -218,7 +252,7 @@ const showTimeline = () => {
   const slider = at("moment"), words = chosen() === null ? "now" : time(timeAt());
   slider.max = hours.points - 1;
   slider.value = pointAt();
-  const sum = [...hours.brokers.values()].reduce((sum, broker) => sum + (broker.connections[pointAt()] || 0), 0);
+  const sum = brokerSeries().reduce((sum, series) => sum + series.values[0], 0);
   slider.ariaValueText = words + ", " + counted(sum, "connection");
   at("shown").textContent = words;
   at("now").hidden = moment === null;
