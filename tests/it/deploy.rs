@@ -19,7 +19,7 @@ const SECTIONS: [(&str, &str); 7] = [
     ("Instances", "instances"),
     ("Last 24 hours", "timeline"),
     ("Busiest clients", "busiest"),
-    ("Orders and bans", "orders"),
+    ("Overrides and bans", "orders"),
     ("Listeners", "listeners"),
 ];
 

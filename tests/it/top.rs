@@ -191,7 +191,7 @@ fn scripts_get_plain_text_with_the_sections_in_order() {
             "118",
             "endpoint_closed",
             "<script>",
-            "Orders and bans",
+            "Overrides and bans",
             "203.0.113.0/24",
             "port scan",
             "Listeners",

@@ -18,7 +18,7 @@ LOOPS = {
             "closing?tier",
             "history?tier&span=1m&points=6",
             "history?tier&span=1h&points=360",
-            "events?tier&limit=1000&since=0",
+            "events?tier&limit=1000&since=1",
             "clients?tier&sort=connects&limit=100",
             "clients?tier&sort=bytes&limit=8",
         ]

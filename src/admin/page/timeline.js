@@ -79,7 +79,7 @@ const told = text => {
   // An empty sentence is not worth a row.
   const sentence = {
     problem: fields.text,
-    "broker state changed": "broker " + endpoint + " is " + fields.to + why,
+    "broker state changed": "broker " + endpoint + " is " + (fields.to === "none" ? "removed" : fields.to) + why,
     "operator changed a ban": "operator: " + (on === "false" ? "unban " : "ban ") + network,
     "operator closes connections": "operator: disconnect " + fields.whom,
     "operator levels a pool": "operator: rebalance " + fields.pool,

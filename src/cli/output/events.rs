@@ -2,8 +2,8 @@
 
 use tidegate_runtime::log::split::split_event;
 
-/// Fields that only matter in the log.
-const UNTOLD: [&str; 4] = ["peer", "generation", "addr", "hint"];
+/// Fields that only matter in the log, or that are part of the sentence.
+const UNTOLD: [&str; 5] = ["peer", "generation", "addr", "hint", "why"];
 
 /// Lines that only repeat an operator's request, which has a line of its own.
 const ECHOES: [&str; 4] = [
@@ -22,12 +22,13 @@ pub(crate) fn event_sentence(text: &str) -> Option<String> {
     let (endpoint, network, member) = (field("endpoint"), field("network"), field("member"));
     let undone = if field("on") == "false" { "un" } else { "" };
     let what = if field("empties") == "true" { "empty" } else { field("what") };
+    let why = if field("why").is_empty() { String::new() } else { format!(": {}", field("why")) };
     Some(match message {
         _ if ECHOES.contains(&message) => return None,
         "problem" => field("text").to_owned(),
         "broker state changed" | "endpoint state changed" => {
-            let why = if field("why").is_empty() { "" } else { ": " };
-            format!("broker {endpoint} is {}{why}{}", field("to"), field("why"))
+            let state = if field("to") == "none" { "removed" } else { field("to") };
+            format!("broker {endpoint} is {state}{why}")
         }
         "operator changed an endpoint" => format!("operator: {what} {endpoint}"),
         "operator changed an endpoint; no other one accepts clients" => {
@@ -35,7 +36,7 @@ pub(crate) fn event_sentence(text: &str) -> Option<String> {
         }
         "operator changed a ban" => format!("operator: {undone}ban {network}"),
         "operator closes connections" => format!("operator: disconnect {}", field("whom")),
-        "operator levels a pool" => format!("operator: level {}", field("pool")),
+        "operator levels a pool" => format!("operator: rebalance {}", field("pool")),
         "operator requests a reload" if field("order").eq_ignore_ascii_case("check") => {
             return None;
         }
@@ -43,7 +44,7 @@ pub(crate) fn event_sentence(text: &str) -> Option<String> {
         "banned" => format!("{network} is banned automatically"),
         "instance state changed" | "member" => format!("instance {member} is {}", field("state")),
         "instance lost" | "member lost" => format!("instance {member} is lost"),
-        _ => with_fields(message, &fields),
+        _ => with_fields(&(message.replace("levelling", "rebalancing") + &why), &fields),
     })
 }
 
@@ -51,7 +52,7 @@ fn with_fields(message: &str, fields: &[(&str, String)]) -> String {
     let told = fields.iter().filter(|(name, value)| !value.is_empty() && !UNTOLD.contains(name));
     let told = told.map(|(name, value)| {
         let name = name.replace("endpoint", "broker").replace("member", "instance");
-        format!("{} {value}", name.replace('_', " "))
+        format!("{}: {value}", name.replace('_', " "))
     });
     let told: Vec<_> = told.collect();
     if told.is_empty() { message.to_owned() } else { format!("{message} ({})", told.join(", ")) }
@@ -78,8 +79,16 @@ mod tests {
             ),
             (r#"operator requests a reload order=Take member="lb-2""#, "operator: reload lb-2"),
             (r#"problem text="pool a is full" advice="add a broker""#, "pool a is full"),
-            ("moved endpoint=10.0.0.1:1883 members=2", "moved (broker 10.0.0.1:1883, instances 2)"),
-            (r#"two clients client_id="a b=c" peer=10.0.0.9:1"#, "two clients (client id a b=c)"),
+            (
+                "moved endpoint=10.0.0.1:1883 members=2",
+                "moved (broker: 10.0.0.1:1883, instances: 2)",
+            ),
+            (r#"two clients client_id="a b=c" peer=10.0.0.9:1"#, "two clients (client id: a b=c)"),
+            (
+                r#"levelling stopped closed=23 why="no room""#,
+                "rebalancing stopped: no room (closed: 23)",
+            ),
+            (r#"broker state changed endpoint=b to="none""#, "broker b is removed"),
             ("reloaded", "reloaded"),
         ] {
             assert_eq!(event_sentence(text).unwrap(), sentence);

@@ -430,7 +430,7 @@ mod tests {
         let text = lines.join("\n");
         let mut offset = 0;
         for part in [
-            "lb-1 ready, instances 2, clients 812",
+            "lb-1 ready, instances 2, clients 500",
             "1 Problems",
             "error",
             "connection refused; look",
@@ -443,7 +443,7 @@ mod tests {
             "warn",
             "5 Busiest clients",
             "118",
-            "6 Orders and bans: no drains",
+            "6 Overrides and bans: no drains",
             "7 Listeners",
             "q quit",
         ] {

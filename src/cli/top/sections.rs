@@ -44,7 +44,7 @@ impl TopSection {
             Self::Instances => ("Instances", "no instances", instances),
             Self::Timeline => ("Last 24 hours", "no events", events),
             Self::Busiest => ("Busiest clients", QUIET, busiest),
-            Self::Orders => ("Orders and bans", "no drains, weights, limits or bans", orders),
+            Self::Orders => ("Overrides and bans", "no drains, weights, limits or bans", orders),
             Self::Listeners => ("Listeners", "no listeners", listeners),
         }
     }
@@ -432,7 +432,9 @@ pub(super) fn summary(responses: &TopResponses) -> (String, Tone) {
         (false, "ready") => ("NOT READY: a pool has no broker".to_owned(), Tone::Bad),
         (false, phase) => (format!("NOT READY: {}", plain(phase)), Tone::Bad),
     };
-    let clients = responses.members.members.iter().map(|member| member.connections);
+    let present =
+        responses.members.members.iter().filter(|member| member.state != MemberState::Lost);
+    let clients = present.map(|member| member.connections);
     let clients = clients.fold(0, u64::saturating_add);
     (
         format!("{} {state}, instances {}, clients {clients}", plain(&status.name), status.members),
