@@ -316,7 +316,7 @@ fn every_configuration_in_the_manual_is_accepted() {
         folder.write(name, &authority.cert_pem);
     }
     folder.write("devices.crl", &authority.revocation_list(&[7]));
-    for name in ["admin.token", "write.token", "emqx.secret", "probe.password"] {
+    for name in ["admin.token", "read.token", "write.token", "emqx.secret", "probe.password"] {
         folder.write(name, name);
     }
     folder.write("emqx.token", "key:secret");

@@ -143,7 +143,7 @@ fn name_server(plan: &TierPlan, name: &str) -> String {
     let [first, _, ..] = plan.instances.as_slice() else {
         return format!(
             "Give {name} the address of this instance. Several instances can answer for the name\n\
-             themselves, with a [name_server] table: see docs/tier.md.\n"
+             themselves, with a [name_server] table: see docs/name.md.\n"
         );
     };
     // Name servers lie outside of their zone, and nobody can add hosts to a top-level domain.

@@ -26,7 +26,7 @@ pub(super) enum Measure {
     FinalSpread,
 }
 
-/// The rows of docs/why.md that a seed has needed.
+/// The rows of docs/limitations.md that a seed has needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Exception {
     TwoLogins,

@@ -1,4 +1,4 @@
-//! How uneven the brokers are, and how much of that the exceptions of docs/why.md explain.
+//! How uneven the brokers are, and how much of that the exceptions of docs/limitations.md explain.
 //!
 //! Each two brokers are compared. An exception explains only the lead that one has gained while the other refused clients, was silent or
 //! was slow. All other connections have to be level, so no excuse grows with the fleet by itself.

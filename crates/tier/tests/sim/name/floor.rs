@@ -1,7 +1,7 @@
 //! Test: whatever fails, the tier's name costs no more connects than static records, and makes no instance fuller.
 //!
 //! Every seed plays a generated [`Scenario`] with both. A seed that is worse with the name is played again, with all addresses in exactly
-//! those answers that an [`Exception`] of docs/why.md covers. Then it has to pass, so an exception does not excuse the rest of a run.
+//! those answers that an [`Exception`] of docs/limitations.md covers. Then it has to pass, so an exception does not excuse the rest of a run.
 
 use super::scenario::{DURATION, FaultKind, Habit, Scenario};
 use super::tier::{Load, STEP, Tier, address};
