@@ -1,6 +1,6 @@
 // Plots on canvases. `canvas.plot` describes the content, and `draw` repaints it when the data, the width or the colours change.
 
-const style = name => getComputedStyle(document.documentElement).getPropertyValue(name);
+const css = name => getComputedStyle(document.documentElement).getPropertyValue(name);
 // Lines differ in both colour and dash pattern, for colour-blind users.
 const DASHES = [[], [6, 3], [2, 2], [9, 3, 2, 3], [14, 4], [4, 2, 1, 2]], COLOURS = 6;
 // The next round number, so that the scale rarely changes.
@@ -29,7 +29,7 @@ const SHAPES = {
 // A value without neighbours would be invisible as a line, so it is drawn as a dot.
 const drawLine = (pen, line, x, y, floor) => {
   const { values } = line;
-  pen.strokeStyle = pen.fillStyle = style(line.colour);
+  pen.strokeStyle = pen.fillStyle = css(line.colour);
   pen.setLineDash(line.dash || []);
   pen.lineWidth = line.width || 1.5;
   const path = new Path2D(), area = new Path2D();
@@ -55,7 +55,7 @@ const drawLine = (pen, line, x, y, floor) => {
   pen.globalAlpha = 1;
 };
 const drawUpright = (pen, x, height, colour, dash) => {
-  pen.strokeStyle = style(colour);
+  pen.strokeStyle = css(colour);
   pen.setLineDash(dash);
   pen.lineWidth = 1;
   pen.beginPath();
@@ -65,7 +65,7 @@ const drawUpright = (pen, x, height, colour, dash) => {
   pen.setLineDash([]);
 };
 const drawMarks = (pen, { marks, shape }, width, height) => {
-  const colours = [style("--soft"), style("--bad")];
+  const colours = [css("--soft"), css("--bad")];
   for (const mark of marks) {
     pen.strokeStyle = pen.fillStyle = colours[Number(mark.isBad)];
     pen.lineWidth = 1.5;
@@ -90,7 +90,7 @@ const draw = canvas => {
   const x = index => index / (size - 1) * width, y = value => height - 1.5 - value / plot.most * (height - 4);
   for (const tick of plot.ticks || []) {
     drawUpright(pen, tick.at * width, plot.isAxis ? 5 : height, "--line", []);
-    pen.fillStyle = style("--soft");
+    pen.fillStyle = css("--soft");
     pen.textAlign = tick.at * width < 18 ? "left" : tick.at * width > width - 18 ? "right" : "center";
     if (plot.isAxis) pen.fillText(tick.text, tick.at * width, 17);
   }
@@ -100,8 +100,8 @@ const draw = canvas => {
   if (plot.scale) {
     pen.textAlign = "left";
     pen.lineWidth = 3;
-    pen.strokeStyle = style("--card");
-    pen.fillStyle = style("--soft");
+    pen.strokeStyle = css("--card");
+    pen.fillStyle = css("--soft");
     pen.strokeText(plot.scale, 3, 11);
     pen.fillText(plot.scale, 3, 11);
   }
