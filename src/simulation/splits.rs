@@ -138,6 +138,7 @@ impl Scenario {
             scenario.begin(&world).await;
             let mut has_chosen_doomed_side = false;
             let mut next_id = scenario.old.iter().sum();
+            let mut arrivals = Vec::new();
             while now_ms() < scenario.incident.end() + AFTER {
                 let from = now_ms();
                 sleep_ms(250).await;
@@ -145,6 +146,7 @@ impl Scenario {
                     |every: Option<Ms>| every.is_some_and(|gap| from / gap < now_ms() / gap);
                 if is_due(scenario.arrivals) {
                     world.arrive(scenario.device(next_id), None);
+                    arrivals.push((next_id as usize, now_ms()));
                     next_id += 1;
                 }
                 if is_due(scenario.dropouts) {
@@ -155,7 +157,8 @@ impl Scenario {
                 }
                 has_chosen_doomed_side |= prefers_doomed_side(&world, &scenario.incident);
             }
-            let outcome = Outcome::of(&world.brokers.lock());
+            let brokers = world.brokers.lock();
+            let outcome = Outcome::of(&brokers).with_waits(&brokers, &arrivals);
             Outcome { has_chosen_doomed_side, ..outcome }
         })
     }
@@ -318,6 +321,17 @@ impl Outcome {
             outcome.add_lost_messages(brokers, now);
         }
         outcome
+    }
+
+    /// Adds the time until each new device first got in. Otherwise a tier that keeps devices out would spare them all harm.
+    fn with_waits(mut self, brokers: &Brokers, arrivals: &[(usize, Ms)]) -> Self {
+        for &(device, arrived_at) in arrivals {
+            let first = brokers.links.iter().find(|link| link.device == device);
+            let waited = first.map_or_else(now_ms, |link| link.accepted_at) - arrived_at;
+            self.by_device[device].offline_s += f64::from(waited) / 1000.0;
+            self.by_device[device].messages += f64::from(waited / 1000);
+        }
+        self
     }
 
     fn add_lost_messages(&mut self, brokers: &Brokers, now: Ms) {
