@@ -234,6 +234,9 @@ impl Core {
                 self.detector.record(&opened, true, now());
             }
         }
+        if self.reader.has_backlog() {
+            self.protocol.record_backlog(now());
+        }
         let CoreChannels { seeds, view, .. } = &self.channels;
         let is_expected = |addr| {
             seeds.borrow().contains(&addr)

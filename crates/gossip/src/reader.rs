@@ -6,6 +6,7 @@ use std::io;
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_tier::members::liveness::BACKLOG_MESSAGES;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -21,6 +22,8 @@ pub(super) struct DatagramReader {
     buffer: Box<[u8]>,
     /// Datagrams read in this turn.
     read_count: usize,
+    /// Messages since the socket was last empty. Datagrams of strangers do not count.
+    streak: usize,
     pub(super) pace: ReadPace,
     /// Wakes the task for datagrams. Dropped while the socket is read at intervals, because it wakes the thread for every one. Only for
     /// reading, because the socket becomes writable again after every datagram sent.
@@ -35,6 +38,7 @@ impl DatagramReader {
             inbound: ReceiveState::new(Arc::clone(&transport)),
             transport,
             read_count: 0,
+            streak: 0,
             buffer: ReceiveState::buffer(),
             pace: ReadPace::default(),
             watch: None,
@@ -86,12 +90,20 @@ impl DatagramReader {
             self.read_count += 1;
             let datagram = self.buffer.get_mut(..bytes)?;
             if let Some(opened) = self.inbound.open(from, datagram, now) {
+                self.streak += 1;
                 return Some(opened);
             }
         }
         let read_count = std::mem::take(&mut self.read_count);
+        if read_count < BATCH {
+            self.streak = 0;
+        }
         self.pace.read(read_count, read_count == BATCH, pace, now);
         None
+    }
+
+    pub(super) const fn has_backlog(&self) -> bool {
+        self.streak >= BACKLOG_MESSAGES
     }
 }
 

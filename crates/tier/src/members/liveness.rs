@@ -56,6 +56,15 @@ pub fn liveness(silence: Duration, votes: Votes) -> Liveness {
     }
 }
 
+/// So many messages without the socket running empty show that this process cannot keep up. Linux's default buffer holds about 200.
+pub const BACKLOG_MESSAGES: usize = 128;
+
+/// Whether a member's silence may be datagrams that the own, full socket has dropped. In an overloaded tier, the reports of the others are no
+/// better. The excuse is bounded, so that such a tier still notices a death.
+pub fn is_excused(silence: Duration, since_backlog: Option<Duration>) -> bool {
+    silence < INDIRECT_AFTER && since_backlog.is_some_and(|span| span < DEAD_AFTER)
+}
+
 /// Whether a member that is lost here is alive by the reports of others. A tie changes nothing, here or in [`liveness`].
 pub const fn is_back(votes: Votes) -> bool {
     votes.received > votes.missed

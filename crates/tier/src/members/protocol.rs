@@ -213,6 +213,11 @@ impl MemberProtocol {
         self.send_outgoing(now.at);
     }
 
+    /// The socket is so full that it may have dropped messages.
+    pub const fn record_backlog(&mut self, now: Instant) {
+        self.table.record_backlog(now);
+    }
+
     /// Applies a record that gossip has delivered.
     pub fn receive_gossip(&mut self, record: GossipedRecord, now: Instant) {
         let made_after = self.own_record.answered_gossip(&record.readers);

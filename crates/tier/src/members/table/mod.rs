@@ -80,6 +80,7 @@ pub struct MemberTable {
     members: BTreeMap<Arc<str>, MemberEntry>,
     alone_since: Option<Instant>,
     checked_at: Instant,
+    backlog_at: Option<Instant>,
     tried_at: Option<Instant>,
     outgoing: Vec<Outgoing>,
     /// Unknown members about which others were queried.
@@ -98,6 +99,7 @@ impl MemberTable {
             members: BTreeMap::new(),
             alone_since: Some(now),
             checked_at: now,
+            backlog_at: None,
             tried_at: None,
             outgoing: Vec::new(),
             queried: Vec::new(),
@@ -384,6 +386,11 @@ impl MemberTable {
         Some((entry.to_update(id).without_content(), elsewhere.then_some(entry.addr)))
     }
 
+    /// See [`liveness::BACKLOG_MESSAGES`].
+    pub const fn record_backlog(&mut self, now: Instant) {
+        self.backlog_at = Some(now);
+    }
+
     /// Updates the state of all members and removes old ones. `true` if the view has changed. To be called with every heartbeat.
     pub fn expire(&mut self, now: Instant) -> bool {
         let stalled_for = liveness::stalled_for(now.saturating_duration_since(self.checked_at));
@@ -404,7 +411,10 @@ impl MemberTable {
             let Some(entry) = self.members.get_mut(&id) else {
                 continue;
             };
-            if entry.review_proof(votes, now) {
+            let since_backlog = self.backlog_at.map(|at| now.saturating_duration_since(at));
+            if entry.review_proof(votes, now)
+                || liveness::is_excused(entry.silence(now), since_backlog)
+            {
                 continue;
             }
             match liveness::liveness(entry.silence(now), votes) {

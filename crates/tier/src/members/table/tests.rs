@@ -252,6 +252,23 @@ fn a_stall_of_this_process_does_not_count_as_silence_of_others() {
 }
 
 #[test]
+fn a_full_socket_delays_the_loss_of_a_member_for_a_limited_time() {
+    for (full_beats, lost_at_beat) in [(0, 5), (6, 10), (99, 16)] {
+        let (mut table, now) = table();
+        table.apply(update("a", 1, 10, 7), Itself, now, 0);
+        table.set_checked_at(now);
+        let lost_at = (1..99).find(|&beat| {
+            if beat <= full_beats {
+                table.record_backlog(now + beat * HEARTBEAT_INTERVAL);
+            }
+            table.expire(now + beat * HEARTBEAT_INTERVAL);
+            state(&table, "a") == MemberState::Lost
+        });
+        assert_eq!(lost_at, Some(lost_at_beat));
+    }
+}
+
+#[test]
 fn a_heartbeat_triggers_repair_of_what_either_side_is_missing() {
     let (mut table, now) = table();
     let mut message = heartbeat_of("a", &["b"]);
