@@ -186,6 +186,10 @@ relocate() {
     while read -r link target; do
         if [ -e "/$target" ]; then ln --symbolic --force "/$target" "$link"; fi
     done < <(find "$1" -xtype l -name 'lib*.so' -printf '%p %h/%l\n' | sed "s, $1/, ,")
+    # The browser looks for its data beside itself, also if the machine has that package already.
+    if [ -d "$1/usr/lib/chromium" ] && [ -d /usr/lib/chromium ]; then
+        for target in /usr/lib/chromium/*; do [ -e "$1$target" ] || [ -e "$root$target" ] || ln --symbolic "$target" "$1$target"; done
+    fi
     # Some name /usr/lib as their folder of libraries, and rely on the linker to know better.
     find "$1" -name '*.pc' -type f -exec sed -i -E "s,^([a-z_]+)=/usr,\1=$root/usr,; s,^libdir=.*,libdir=\${pcfiledir}/..," {} +
     # Only these scripts get Debian's Python modules. In PYTHONPATH, they would hide those of the virtual environment.
