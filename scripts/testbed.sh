@@ -30,7 +30,7 @@ command_acceptance() {
         nft=nftables setpriv=util-linux "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime"
     if [[ " $* " != *" --quick "* ]]; then
         case $tests in . | test_websocket.py*) need chromium=chromium node=nodejs /usr/share/nodejs/mqtt=node-mqtt ;; esac
-        case $tests in . | test_floating_address.py*) need keepalived=keepalived ;; esac
+        case $tests in . | test_floating_address.py*) need keepalived=keepalived curl=curl sysctl=procps ;; esac
     fi
     need_python
 

@@ -68,10 +68,11 @@ class Subscribers:
         self._tasks.append(asyncio.create_task(count_wills()))
         await asyncio.wait_for(is_subscribed.wait(), SETUP_TIMEOUT_S)
 
-    def publish(self) -> None:
-        """Publishes one message for all clients."""
+    def publish(self) -> int:
+        """Publishes one message for all clients, and returns its number."""
         self._application.publish(Message(f"{NEWS_TOPIC}/{self.name}", str(len(self._published)).encode()))
         self._published.append(len(self._received))
+        return len(self._published) - 1
 
     def due(self) -> int:
         return sum(self._published)

@@ -1,115 +1,160 @@
-"""A floating address (deploy/keepalived) moves when its instance is killed, hangs or drains. Each instance has a network namespace."""
+"""A virtual IP by the steps of docs/name.md: the files of `init` and deploy/keepalived, under connected devices with wills."""
 
 import asyncio
-import itertools
-import os
 import re
+import shutil
 import signal
 import time
 
 import pytest
 
-from ..connection import Connection
-from ..instance import binary
-from ..mqtt import Connect
-from ..process import run
-from ..stream import Target
-from .bed import REPOSITORY, eventually, start
+from ..process import call, run
+from ..stream import TLS_CONTEXT, Target
+from ..subscribers import Subscribers
+from .bed import REPOSITORY, eventually, throughout
+from .manual import BROKERS, INSTANCES, example, init_tier, ip, start_tier, until_served
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.timed]
 
-BRIDGE, FLOATING = "10.77.0.1", "10.77.0.100"
-HOSTS = ("10.77.0.11", "10.77.0.12", "10.77.0.13")
-CONFIG = f"""
-drain.delay = "3s"
-[[listeners]]
-bind = "0.0.0.0:1883"
-[pools.brokers]
-endpoints = ["{BRIDGE}:1883"]
-health = {{ interval = "500ms" }}
-"""
+VIRTUAL_IP = "10.0.0.100"
+DEVICES = 40
+# Two failed checks, which take 2 s each in a hang, and three advertisements. The devices take up to a second more.
+FAILOVER_S, HANG_S, RECONNECT_S = 3, 7, 1
 
 
-class Machine:
-    def __init__(self, bed, host):
-        self._bed, self._host = bed, host
-        self.instance = bed.instance(f"lb-{host}", host)
-        # A process keeps the namespace open.
-        self._pid = bed.start("namespaces", "unshare", "--net", "sleep", "infinity").pid
-        self._enter = ("nsenter", f"--net=/proc/{self._pid}/ns/net")
+class Site:
+    def __init__(self, bed, hosts, broker, devices):
+        self._bed, self.hosts, self.broker, self.devices = bed, hosts, broker, devices
+        self._keepaliveds = []
 
-    async def boot(self):
-        await eventually(lambda: os.readlink(f"/proc/{self._pid}/ns/net") != os.readlink("/proc/thread-self/ns/net"))
-        await ip(f"link add to-{self._pid} type veth peer name eth0 netns {self._pid}", f"link set to-{self._pid} master br0 up")
-        await ip("link set lo up", f"address add {self._host}/24 dev eth0", "link set eth0 up", prefix=self._enter)
-        self.instance.write_config(CONFIG)
-        await start(self.instance, wrapper=self._enter)
+    async def start(self):
+        """Returns the host that has the virtual IP, once the devices are connected to it."""
+        for host in self.hosts:
+            await self._start_keepalived(host)
+        holder = await self.holder()
+        await self.devices.attach_application(Target(BROKERS[0]))
+        await self.devices.join(DEVICES)
+        return holder
 
+    async def _start_keepalived(self, host):
+        swapped = {INSTANCES[0]: host.address, host.address: INSTANCES[0]}
         text = (REPOSITORY / "deploy/keepalived/keepalived.conf").read_text()
-        addresses = [FLOATING, self._host, *(host for host in HOSTS if host != self._host)]
-        for old, new in zip(("10.0.0.100", "10.0.0.5", "10.0.0.6", "10.0.0.7"), addresses, strict=True):
-            text = text.replace(old, new)
-        file = self._bed.write(f"{self._host}.conf", text.replace("/usr/bin/tidegate", binary()).replace("user nobody", "user root"))
+        # Programs that the machine lacks are among the unpacked ones.
+        text = re.sub(r"/(?:usr/bin|sbin)/(\w+)", lambda found: shutil.which(found[0]) or shutil.which(found[1]), text)
+        file = self._bed.write(f"{host.address}.conf", re.sub(r"10\.0\.0\.\d+", lambda found: swapped.get(found[0], found[0]), text))
         options = ["--dont-fork", "--log-console", "--vrrp", f"--use-file={file}", f"--pid={file}.pid", f"--vrrp_pid={file}.vrrp"]
-        keepalived = self._bed.start(f"keepalived-{self._host}", *self._enter, "keepalived", *options)
-        await eventually(keepalived.output, re.compile(r"VRRP_Script\(ready\) succeeded").search)
+        keepalived = self._bed.start(f"keepalived-{host.address}", *host.enter, "keepalived", *options)
+        self._keepaliveds.append(keepalived)
+        await eventually(keepalived.output, lambda log: "VRRP_Script(ready) succeeded" in log)
+        await self.holder()
 
-    async def has_address(self):
-        return f"{FLOATING}/" in await run(*self._enter, "ip", "-4", "address", "show", "dev", "eth0")
+    async def holder(self, other_than=None):
+        async def holders():
+            return [host for host in self.hosts if f"{VIRTUAL_IP}/" in await run(*host.enter, "ip", "address", "show", "dev", "eth0")]
 
+        return (await eventually(holders, lambda found: len(found) == 1 and found != [other_than]))[0]
 
-async def ip(*commands, prefix=()):
-    for command in commands:
-        await run(*prefix, "ip", *command.split())
+    def moves(self):
+        return sum(keepalived.output().count("Entering MASTER") for keepalived in self._keepaliveds) - 1
 
-
-class Visitor:
-    """Connects to the floating address again and again."""
-
-    def __init__(self):
-        self.failures, self.accepted_at = 0, []
-
-    async def run(self):
-        while True:
-            try:
-                async with asyncio.timeout(0.2):
-                    (await Connection.open(await Target(FLOATING).open(), Connect("visitor"))).close()
-                self.accepted_at.append(time.monotonic())
-            except OSError:
-                self.failures += 1
-            await asyncio.sleep(0.01)
-
-    async def is_served(self):
-        count = len(self.accepted_at)
-        await eventually(lambda: len(self.accepted_at) > count + 20)
+    async def until_reconnected(self, within_s):
+        """Sends nothing meanwhile, because a message would show a device that its connection is gone."""
+        began = time.monotonic()
+        await eventually(lambda: self.devices.connects, lambda count: count == 2 * DEVICES, within_s)
+        print(f"all devices are back after {time.monotonic() - began:.1f} s")
+        await until_served(self.devices)
 
 
-@pytest.mark.parametrize(("fault", "gap_s_max"), [("SIGKILL", 2.0), ("SIGSTOP", 2.5), ("SIGTERM", None)])
-@pytest.mark.timed
-async def test_another_instance_takes_the_address(bed, has_namespace, fault, gap_s_max):
-    async def holders():
-        return [machine for machine in machines if await machine.has_address()]
+@pytest.fixture
+async def site(bed, has_namespace):
+    if not has_namespace or (await call("setpriv", "--reuid=nobody", "true")).returncode != 0:
+        pytest.skip("no right to a network namespace, or to run the check as nobody")
+    hosts = await init_tier(bed)
+    broker = await bed.mosquitto(*BROKERS)
+    for host in hosts:
+        host.edit(rf"{host.address}:(1883|8883)", r"0.0.0.0:\1")
+        host.append(example("name.md", "[drain]"))
+    await start_tier(hosts)
+    async with Subscribers("valve", [Target(VIRTUAL_IP), Target(VIRTUAL_IP, 8883, TLS_CONTEXT)]).running() as devices:
+        yield Site(bed, hosts, broker, devices)
 
-    if not has_namespace:
-        pytest.skip("no right to a network namespace")
-    await ip("link add br0 type bridge", f"address add {BRIDGE}/24 dev br0", "link set br0 up")
-    await bed.mosquitto(BRIDGE)
-    machines = [Machine(bed, host) for host in HOSTS]
-    for machine in machines:
-        await machine.boot()
-    (victim,) = await eventually(holders, lambda found: len(found) == 1)
-    visitor = Visitor()
-    visits = asyncio.create_task(visitor.run())
-    await visitor.is_served()
-    visitor.failures = 0
 
-    victim.instance.process.send_signal(signal.Signals[fault])
-    await eventually(holders, lambda found: len(found) == 1 and found != [victim])
-    if fault == "SIGTERM":
-        await victim.instance.process.ended()
-    await visitor.is_served()
-    visits.cancel()
+async def test_a_graceful_shutdown_moves_all_devices_without_a_will(site):
+    holder = await site.start()
+    await asyncio.gather(holder.stop(), site.until_reconnected(FAILOVER_S + RECONNECT_S))
+    # Both backups may have claimed the address at once, and one has yielded.
+    before = site.moves()
+    await holder.start()
+    await throughout(FAILOVER_S, site.moves, lambda moves: moves == before)
+    await until_served(site.devices)
+    assert site.devices.connects == 2 * DEVICES
+    assert site.devices.wills == 0
 
-    gap_s = max(after - before for before, after in itertools.pairwise(visitor.accepted_at))
-    print(f"{fault}: no CONNACK for {gap_s:.2f} s, {visitor.failures} connects failed")
-    assert gap_s <= gap_s_max if gap_s_max else visitor.failures == 0
+
+async def test_closes_reach_the_devices_after_the_address_has_moved(site):
+    for host in site.hosts:
+        host.edit(r"^\[pools\.brokers\].*\n", r"\g<0>admission.connects_per_second = 10\n")
+    await site.hosts[0].command("reload", "--all")
+    holder = await site.start()
+    # The closes take 5 s or more, and a device's first ping comes after 54 s.
+    await asyncio.gather(holder.stop(), site.until_reconnected(within_s=20))
+    assert site.devices.wills == 0
+
+
+@pytest.mark.parametrize("has_default_admin", [False, True])
+async def test_the_address_leaves_a_dead_instance(site, has_default_admin):
+    if has_default_admin:
+        for host in site.hosts:
+            host.edit(r'^bind = ".*:9090".*\n', "")
+            host.instance.process.send_signal(signal.SIGHUP)
+    holder = await site.start()
+    holder.instance.kill()
+    await site.until_reconnected(FAILOVER_S + RECONNECT_S)
+    assert site.devices.wills == DEVICES
+
+
+async def test_the_address_leaves_a_hung_instance(site):
+    holder = await site.start()
+    holder.instance.process.send_signal(signal.SIGSTOP)
+    began = time.monotonic()
+    await site.holder(other_than=holder)
+    print(f"the address has moved after {time.monotonic() - began:.1f} s")
+    assert time.monotonic() - began < HANG_S
+    # As systemd's watchdog does.
+    holder.instance.kill()
+    await site.until_reconnected(FAILOVER_S)
+
+
+async def test_the_address_stays_through_a_stall_and_an_upgrade(site):
+    holder = await site.start()
+    holder.instance.process.send_signal(signal.SIGSTOP)
+    await asyncio.sleep(3)
+    holder.instance.process.send_signal(signal.SIGCONT)
+    await holder.start()
+    await throughout(HANG_S, site.moves, lambda moves: moves == 0)
+    await until_served(site.devices)
+    assert site.devices.wills == 0
+
+
+async def test_only_the_holder_answers_arp(site):
+    holder = await site.start()
+    link = await run(*holder.enter, "ip", "link", "show", "eth0")
+    for _ in range(10):
+        await ip(f"neighbour flush to {VIRTUAL_IP}")
+        await site.devices.join(1)
+        assert re.search(r"lladdr (\S+)", await run("ip", "neighbour", "show", VIRTUAL_IP))[1] in link
+
+
+async def test_the_devices_return_after_an_outage_of_all_brokers(site):
+    await site.start()
+    site.broker.kill()
+    for host in site.hosts:
+        await eventually(host.instance.is_ready, lambda is_ready: not is_ready)
+    await asyncio.sleep(FAILOVER_S)
+    await site.holder()
+    await site.broker.start()
+    await site.devices.attach_application(Target(BROKERS[0]))
+    for host in site.hosts:
+        await eventually(host.instance.is_ready)
+    await until_served(site.devices)
+    print(f"{site.moves()} moves, {site.devices.wills} wills")
