@@ -1,7 +1,7 @@
 # The image of tidegate: a static binary, CA certificates and a default configuration, without a base image.
 #
 # Built by scripts/build-image.sh, which compiles the binary and lays out the folder that is the build context here;
-# that folder only holds these files, so no .dockerignore is needed.
+# that folder only holds these files, so no .dockerignore is needed. The Dockerfile in the root repeats the settings below.
 #
 # The CA certificates are Debian's, where the configuration may name them: client_ca = "/etc/ssl/certs/ca-certificates.crt"
 # for clients with certificates of public CAs. No shell and no libc: nothing to patch but tidegate.
@@ -19,8 +19,7 @@ USER 65532:65532
 # MQTT, MQTT over TLS, admin API (on loopback by default), gossip, [name_server].
 EXPOSE 1883 8883 9090 7946/udp 53 53/udp
 
-# Fails as soon as a drain begins. If the API needs a token, override it with
-# ["CMD", "/tidegate", "status", "--token-file", "FILE"].
+# Fails as soon as a drain begins. If the API needs a token, set TIDEGATE_TOKEN_FILE.
 HEALTHCHECK --interval=5s --timeout=2s --start-period=10s --retries=2 CMD ["/tidegate", "status"]
 
 ENTRYPOINT ["/tidegate"]
