@@ -1,23 +1,11 @@
-# A tier of three instances in front of three EMQX nodes:
+# A tier of three instances in front of three EMQX nodes. README.md in this directory has the commands and the ports.
 #
-#   ./scripts/build-image.sh && ./scripts/gen-certs.sh --containers
-#   docker compose -f deploy/compose.yaml up -d
-#   docker compose -f deploy/compose.yaml up -d --scale emqx=5 --scale tidegate=2
-#   docker compose -f deploy/compose.yaml --profile observe up -d
-#
-# Scaling needs no edit: both sides are found by the names of their services. Name both services in every --scale; one that
-# is missing goes back to three. Works with Compose 1.27 and later and with the plugin (2.x). There is no "version", because
-# the plugin warns about it.
-#
-# On the host, the instances use port ranges, for up to ten instances. To find the port of the first one, run
-# `docker compose port --index 1 tidegate 1883`. Containers on the same
-# network reach the tier as tidegate:1883 and tidegate:8883. The instances also answer their own name, which only has those that
-# work: `dig @tidegate mqtt.tidegate.internal`. Clients use it if `dns:` of their service has addresses of instances.
+# Works with Compose 1.29 and with the plugin. There is no "version", because the plugin warns about it.
 
 services:
   emqx:
     # From 5.9 on, EMQX needs a commercial licence to form a cluster.
-    image: emqx/emqx:5.8.9
+    image: "${EMQX_IMAGE:-emqx/emqx:5.8.9}"
     scale: 3
     environment:
       # With discovery by A records a node is called NAME@ADDRESS, with the same NAME on all.
@@ -57,13 +45,17 @@ services:
     # Longer than drain.timeout.
     stop_grace_period: 60s
     restart: unless-stopped
+    environment:
+      # For commands in the container.
+      TIDEGATE_TOKEN_FILE: /run/secrets/admin.token
     volumes:
-      - ./compose/tidegate.toml:/etc/tidegate/tidegate.toml:ro
-      # Keeps operators' drains over `down` and `up`. Each instance has its own file in this folder.
+      # A mount of the file alone would keep the old one when an editor replaces it.
+      - ./compose:/etc/tidegate:ro
+      # Keeps operators' drains over `down` and `up`. Each instance has its own file in this directory.
       - state:/var/lib/tidegate
-    secrets: [admin.token, gossip.keys, server.crt, server.key]
+    secrets: [admin.token, read.token, gossip.keys, server.crt, server.key]
     healthcheck:
-      test: ["CMD", "/tidegate", "status", "--token-file", "/run/secrets/admin.token"]
+      test: ["CMD", "/tidegate", "status"]
       interval: 5s
       timeout: 2s
       retries: 2
@@ -72,19 +64,36 @@ services:
       - "8883-8892:8883"
       - "127.0.0.1:9090-9099:9090"
 
+  # The engine picks other ports from the ranges above at each start. This forwarder gives clients on the host ports that stay.
+  entry:
+    image: "${TIDEGATE_IMAGE:-tidegate:latest}"
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    restart: unless-stopped
+    environment:
+      TIDEGATE_CONFIG: /etc/tidegate/entry.toml
+    volumes:
+      - ./compose:/etc/tidegate:ro
+    tmpfs: ["/var/lib/tidegate:mode=1777"]
+    ports:
+      - "127.0.0.1:11880:1883"
+      - "127.0.0.1:18880:8883"
+      - "127.0.0.1:19090:9091"
+
   prometheus:
-    image: prom/prometheus:v2.53.4
+    image: "${PROMETHEUS_IMAGE:-prom/prometheus:v2.53.4}"
     profiles: [observe]
     restart: unless-stopped
     volumes:
       - ./prometheus:/etc/prometheus:ro
       - prometheus:/prometheus
-    secrets: [admin.token]
+    secrets: [read.token]
     ports:
       - "127.0.0.1:9100:9090"
 
   grafana:
-    image: grafana/grafana:11.6.1
+    image: "${GRAFANA_IMAGE:-grafana/grafana:11.6.1}"
     profiles: [observe]
     restart: unless-stopped
     environment:
@@ -98,6 +107,8 @@ services:
 
 secrets:
   admin.token: {file: ./secrets/admin.token}
+  # scripts/gen-certs.sh sets the variable in .env. The default serves a directory of version 0.2, which has no read.token.
+  read.token: {file: "./secrets/${TIDEGATE_READ_TOKEN_NAME:-admin.token}"}
   gossip.keys: {file: ./secrets/gossip.keys}
   server.crt: {file: ./secrets/server.crt}
   server.key: {file: ./secrets/server.key}

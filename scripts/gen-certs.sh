@@ -1,19 +1,23 @@
 #!/usr/bin/env bash
-# Creates the secrets of deploy/compose.yaml in deploy/secrets: a CA, a server certificate, gossip keys and an admin token.
-#   ./scripts/gen-certs.sh [--containers] [NAME ...]     names and addresses of the certificate; default: localhost 127.0.0.1
+# Creates the secrets of deploy/compose.yaml in deploy/secrets: a CA, a server certificate, gossip keys and two tokens.
+#   ./scripts/gen-certs.sh [--containers] [--directory DIR] [NAME ...]     names and addresses of the certificate; default: localhost 127.0.0.1
 #
-# --containers  makes keys and token readable for containers, which run as another user; otherwise only their owner can read them
+# --containers  makes keys and tokens readable for containers, which run as another user; otherwise only their owner can read them
+# --directory   writes to DIR instead; a relative path begins at the root of the checkout
 #
 # For tests and closed networks. Existing files are kept, so running it twice changes nothing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 077
 for_containers=no
-if [ "${1:-}" = --containers ]; then
-    for_containers=yes
-    shift
-fi
 folder=deploy/secrets
+while true; do
+    case ${1-} in
+    --containers) for_containers=yes && shift ;;
+    --directory) folder=${2:?--directory needs a value} && shift 2 ;;
+    *) break ;;
+    esac
+done
 mkdir -p "$folder"
 cd "$folder"
 
@@ -46,8 +50,16 @@ if [ ! -e server.crt ]; then
 fi
 [ -e gossip.keys ] || openssl rand -base64 32 >gossip.keys
 [ -e admin.token ] || openssl rand -hex 32 >admin.token
+if [ ! -e read.token ]; then
+    openssl rand -hex 32 >read.token
+    chmod --reference admin.token read.token
+fi
+# Compose cannot test whether a file exists, so compose.yaml only uses read.token if this variable names it.
+if [ "$folder" = deploy/secrets ] && ! grep -qs '^TIDEGATE_READ_TOKEN_NAME=' ../.env; then
+    printf '\nTIDEGATE_READ_TOKEN_NAME=read.token\n' >>../.env
+fi
 chmod 0644 server.crt ca.crt
 # The containers read these files as user 65532. Other users of the host cannot open the folder. Only the owner can read the CA's key.
-[ "$for_containers" = no ] || chmod 0644 server.key gossip.keys admin.token
+[ "$for_containers" = no ] || chmod 0644 server.key gossip.keys admin.token read.token
 printf '%s: ' "$folder"
 openssl x509 -in server.crt -noout -ext subjectAltName | tail -n 1 | sed 's/^ *//'

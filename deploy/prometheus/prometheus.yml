@@ -9,8 +9,8 @@ rule_files:
 scrape_configs:
   - job_name: tidegate
     authorization:
-      # The bearer token of the admin API, the same file as on the instances.
-      credentials_file: /run/secrets/admin.token
+      # The token of admin.token_file. It only reads, provided that the instances also have admin.write_token_file.
+      credentials_file: /run/secrets/read.token
     dns_sd_configs:
       - names: [tidegate]
         type: A
