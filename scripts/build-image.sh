@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Builds the static binary and the container image: ./scripts/build-image.sh [--binary FILE] [--tag TAG]
+# Builds the static binary and the container image: ./scripts/build-image.sh [--binary FILE] [--tag TAG] [--no-sbom]
 #
 # --binary FILE  uses this binary. If it is not static, its libraries are copied into the image. Do not release such an image.
 # --tag TAG      names the image [default: tidegate:latest]
+# --no-sbom      leaves out the bill of materials, which needs Cargo
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib/common.sh
@@ -10,11 +11,13 @@ cd "$(dirname "$0")/.."
 
 binary=""
 tag=tidegate:latest
+sbom=yes
 while [ $# -gt 0 ]; do
     case $1 in
     --binary) binary=$2 && shift 2 ;;
     --tag) tag=$2 && shift 2 ;;
-    *) sed -n 2,5p "$0" >&2 && exit 64 ;;
+    --no-sbom) sbom=no && shift ;;
+    *) sed -n 2,6p "$0" >&2 && exit 64 ;;
     esac
 done
 
@@ -25,9 +28,11 @@ trap 'rm -rf "$context"' EXIT
 mkdir -p "$context/rootfs/etc/tidegate"
 install -m 0755 "$binary" "$context/rootfs/tidegate"
 copy_libraries "$context/rootfs" "$binary"
-need python3=python3
-python3 scripts/package/sbom.py "$binary" >"$context/rootfs/sbom.cdx.json"
-chmod 0644 "$context/rootfs/sbom.cdx.json"
+if [ "$sbom" = yes ]; then
+    need python3=python3
+    python3 scripts/package/sbom.py "$binary" >"$context/rootfs/sbom.cdx.json"
+    chmod 0644 "$context/rootfs/sbom.cdx.json"
+fi
 install -m 0644 deploy/image/tidegate.toml "$context/rootfs/etc/tidegate/tidegate.toml"
 authorities=/etc/ssl/certs/ca-certificates.crt
 # Only the installation of the package makes this file.

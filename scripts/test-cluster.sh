@@ -35,12 +35,7 @@ known=$(python3 -m testbed.containers.scenarios)
 for scenario in "${scenarios[@]}"; do
     grep -qxF "$scenario" <<<"$known" || { printf 'no such scenario: %s\n' "$scenario" >&2 && exit 64; }
 done
-if docker compose version >/dev/null 2>&1; then
-    export COMPOSE="docker compose"
-else
-    need docker-compose=docker-compose
-    export COMPOSE="docker-compose"
-fi
+find_compose
 
 state=$(mktemp -d)
 export COMPOSE_PROJECT_NAME=tidegate-test COMPOSE_FILE=deploy/compose.test.yaml
