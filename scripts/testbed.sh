@@ -132,6 +132,18 @@ command_compare() {
     launch compare "$@"
 }
 
+# Runs scripts/compose.sh and deploy/compose.yaml through stops and deaths, with clients on the host. Needs a Docker engine.
+#
+#   testbed.sh compose [PYTEST OPTION]...     COMPOSE is the command of another version of Compose
+command_compose() {
+    prepare_containers
+    find_programs
+    need prometheus=prometheus mosquitto_pub=mosquitto-clients
+    TIDEGATE=$(realpath "$(command -v "$TIDEGATE")")
+    build_images broker_image stand_in_images
+    exec python3 -m pytest --verbose "$scripts_dir/testbed/containers/test_compose.py" "$@"
+}
+
 # Connects real TLS libraries with generated settings to HAProxy and to tidegate, and compares who is served.
 #
 #   testbed.sh devices [SEED | FIRST-LAST]... [--print]    by default 1-2000. Up to ten seeds are printed in full
@@ -157,6 +169,16 @@ command_devices() {
 # Exits with 0 if no row is worse behind tidegate, with 1 if one is, and with 2 if one has no result.
 command_distance() {
     launch distance "$@"
+}
+
+# Builds the Dockerfile on a base image with this machine's compilers, and starts the test cluster as a user without Rust.
+#
+#   testbed.sh dockerfile [PYTEST OPTION]...     needs Debian, Rust from rustup, and a Docker engine
+command_dockerfile() {
+    prepare_containers
+    (cd "$scripts_dir/.." && cargo fetch --locked)
+    build_images rust_image
+    exec python3 -m pytest --verbose "$scripts_dir/testbed/containers/test_dockerfile.py" "$@"
 }
 
 # Measures how evenly connections are balanced, with real instances, fake brokers and clients. Draws a chart of each run.
@@ -271,19 +293,10 @@ command_lookups() {
 #
 #   testbed.sh memory [PYTEST OPTION]...
 command_memory() {
-    docker info >/dev/null 2>&1 || { printf 'no Docker engine answers\n' >&2 && exit 2; }
+    prepare_containers
     find_programs
     need /usr/bin/python3=python3
-    need_python
-    # shellcheck source=scripts/testbed/containers/images.sh
-    . "$scripts_dir/testbed/containers/images.sh"
-    (
-        folder=$(mktemp -d)
-        trap 'rm -rf "$folder"' EXIT
-        broker_image "$folder"
-        clients_image "$folder"
-        balancers_image "$folder"
-    )
+    build_images broker_image clients_image balancers_image
     exec python3 -m pytest --verbose --capture=no "$scripts_dir/testbed/containers/test_memory.py" "$@"
 }
 
@@ -398,6 +411,21 @@ command_storm() {
 command_train() {
     launch_under_load bench.training "$@"
 }
+
+prepare_containers() {
+    docker info >/dev/null 2>&1 || { printf 'no Docker engine answers\n' >&2 && exit 2; }
+    # shellcheck source=scripts/testbed/containers/images.sh
+    . "$scripts_dir/testbed/containers/images.sh"
+    need_python
+    find_compose
+}
+
+# build_images FUNCTION...: calls these functions of testbed/containers/images.sh.
+build_images() (
+    folder=$(mktemp -d)
+    trap 'rm -rf "$folder"' EXIT
+    for build in "$@"; do "$build" "$folder"; done
+)
 
 # describe COMMAND: prints the comment above its function.
 describe() {

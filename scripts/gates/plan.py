@@ -19,7 +19,7 @@ class Plan:
 
 
 PLAN = Plan(
-    builds=[["shipped"], ["helpers"]],
+    builds=[["shipped"], ["helpers"], ["dockerfile"]],
     background=[["large", "firmware"], ["advisories", "conduct", "seeds", "oldest"]],
     waiting=[["names"], ["incidents", "libraries", "older", "split"], ["healthy", "everyday", "soak"]],
     one_by_one=[
@@ -28,6 +28,6 @@ PLAN = Plan(
         *("acceptance", "timed", "demo", "devices", "resumption", "fresh-imports", "fresh-chains", "lookups", "properties", "training"),
         *("compare", "closes", "separate", "fairness", "storm", "scale", "distance", "ports", "flood"),
         # Last, because the background does not give way to containers.
-        *("containers", "memory"),
+        *("containers", "compose", "memory"),
     ],
 )

@@ -70,6 +70,12 @@ run_helpers() {
     each ./scripts/package/build-released.sh "$OLDER_RELEASE" c892cfc
 }
 
+# It cannot run in the background, because the engine's compiler would not give way to the tests.
+run_dockerfile() {
+    engine_for "the build of the Dockerfile" && requires Debian command -v dpkg || return 0
+    ./scripts/testbed.sh dockerfile
+}
+
 # The sections that only compute.
 
 run_seeds() { TIDEGATE_SIM_FROM=$SEED ./scripts/sim.sh 100; }
@@ -207,6 +213,11 @@ run_flood() { names flood; }
 run_containers() {
     engine_for "the cluster of containers" || return 0
     testbed cluster
+}
+
+run_compose() {
+    engine_for "the Compose files" || return 0
+    testbed compose
 }
 
 run_memory() {
