@@ -81,6 +81,7 @@ VALUES = RELEASED_VALUES | {
     "brokers by name": {"brokers": {"name": "mosquitto"}},
     "splits and evacuations": {"brokers": {"routingTopic": "tidegate/probe", "emptyCutOffAfter": "1m", "emptyEvacuatingAfter": "5s"}},
     "EMQX's operator, with an API key": {"brokers": {"apiKeySecret": "emqx-key", "httpPort": 28083}},
+    "a read-only token": {"readToken": True, "podMonitor": {"enabled": True}},
     "IPv6": {"ipv6": True},
     "IPv6 on the nodes' network": {"ipv6": True, "hostNetwork": True},
     "any key": {
@@ -129,6 +130,8 @@ REFUSED = [
     ({"brokers": {"name": "a", "discover": "dns+a://b:1883"}}, "brokers.name"),
     ({"certificate": {"enabled": True}}, "issuerRef"),
     ({"podMonitor": {"enabled": True}, "serviceMonitor": {"enabled": True}}, "enable one"),
+    ({"readToken": True} | RELEASED_VALUES["configuration of one's own"], "read.token"),
+    ({"readToken": True, "settings": {"admin": {"token_file": "/own/token"}}}, "read.token"),
 ]
 
 misses = []
@@ -224,6 +227,7 @@ def configuration(where, text, tidegate, is_ipv6=False):
         (folder / "s/server.key").write_bytes((folder / "s/tls.key").read_bytes())
         (folder / "s/server.crt").write_bytes((folder / "s/tls.crt").read_bytes())
         (folder / "s/admin.token").write_text("0123456789abcdef0123456789abcdef\n")
+        (folder / "s/read.token").write_text("fedcba9876543210fedcba9876543210\n")
         (folder / "s/emqx.token").write_text("key:secret\n")
         (folder / "s/gossip.keys").write_text("A" * 43 + "=\n")
         for secret in folder.glob("?/*"):
@@ -300,6 +304,7 @@ def check_helm(tidegate):
         releases.settings,
         releases.evacuations,
         releases.monitoring,
+        releases.tokens,
     )
     for check in checks:
         for fault in check():

@@ -106,6 +106,8 @@ def secrets() -> Iterator[str]:
             yield f"{name} is the same in two installations"
     if len(base64.b64decode(base64.b64decode(first["Secret/tidegate"]["data"]["gossip.keys"]))) != 32:
         yield "the gossip key does not have 32 bytes"
+    if first["Secret/tidegate"]["data"]["read.token"] == first["Secret/tidegate"]["data"]["admin.token"]:
+        yield "read.token is the same as admin.token"
     for when, objects in {
         "without a cluster": render({}),
         "although they exist": render_in(first, {}, is_upgrade=False),
@@ -192,3 +194,19 @@ def monitoring() -> Iterator[str]:
         yield "the PrometheusRule differs from deploy/prometheus/rules.yml"
     if objects["ConfigMap/tidegate-dashboard"]["data"]["tidegate.json"] != (ROOT / "deploy/grafana/tidegate.json").read_text():
         yield "the dashboard differs from deploy/grafana/tidegate.json"
+
+
+def tokens() -> Iterator[str]:
+    """With readToken, Prometheus gets the token that only reads. admin.token always writes, and commands in the pods use it."""
+    admin, read = "/etc/tidegate/secrets/admin.token", "/etc/tidegate/secrets/read.token"
+    monitors = (("podMonitor", "PodMonitor", "podMetricsEndpoints"), ("serviceMonitor", "ServiceMonitor", "endpoints"))
+    for values, key, files in (
+        ({}, "admin.token", {"token_file": admin}),
+        ({"readToken": True}, "read.token", {"token_file": read, "write_token_file": admin}),
+    ):
+        for value, kind, endpoints in monitors:
+            objects = render(values | {value: {"enabled": True}})
+            yield from lost([{"authorization": {"credentials": {"key": key}}}], objects[f"{kind}/tidegate"]["spec"][endpoints], kind)
+            yield from lost(files, configuration(objects)["admin"], "admin")
+            (container,) = objects["Deployment/tidegate"]["spec"]["template"]["spec"]["containers"]
+            yield from lost([{"name": "TIDEGATE_TOKEN_FILE", "value": admin}], container["env"], "env")

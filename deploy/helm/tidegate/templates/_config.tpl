@@ -49,7 +49,12 @@
 {{- $any := include "tidegate.anyHost" . -}}
 {{- $brokers := .Values.brokers -}}
 {{- $probe := default (ternary "http" "mqtt" (empty $brokers.name)) $brokers.probe -}}
-admin: {bind: "{{ include "tidegate.adminHost" . }}:9090", token_file: /etc/tidegate/secrets/admin.token}
+admin:
+  bind: "{{ include "tidegate.adminHost" . }}:9090"
+  token_file: /etc/tidegate/secrets/{{ include "tidegate.monitorToken" . }}
+  {{- if .Values.readToken }}
+  write_token_file: /etc/tidegate/secrets/admin.token
+  {{- end }}
 dns: {ttl_ceiling: 5s}
 limits: {max_connections: {{ int .Values.maxConnections }}}
 drain:

@@ -43,6 +43,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- if and .Values.hostNetwork (not .Values.podMonitor.enabled) (not (.Values.serviceMonitor).enabled) -}}127.0.0.1{{- else -}}{{ include "tidegate.anyHost" . }}{{- end -}}
 {{- end -}}
 
+{{/* The key of the Secret that Prometheus gets. */}}
+{{- define "tidegate.monitorToken" -}}
+{{- if .Values.readToken -}}read.token{{- else -}}admin.token{{- end -}}
+{{- end -}}
+
 {{- define "tidegate.probeHost" -}}
 {{- if eq (include "tidegate.adminHost" .) "127.0.0.1" -}}, host: 127.0.0.1{{- end -}}
 {{- end -}}

@@ -1,3 +1,7 @@
+{{- $config := include "tidegate.config" . }}
+{{- if and .Values.readToken (not (and (contains "secrets/read.token" $config) (contains "write_token_file" $config))) }}
+{{- fail "readToken: [admin] in config or settings needs token_file = \"/etc/tidegate/secrets/read.token\" and a write_token_file" }}
+{{- end }}
 {{- if .Values.podMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -18,7 +22,7 @@ spec:
     - port: admin
       interval: {{ .Values.podMonitor.interval }}
       authorization:
-        credentials: {name: {{ .Values.secretName }}, key: admin.token}
+        credentials: {name: {{ .Values.secretName }}, key: {{ include "tidegate.monitorToken" . }}}
 {{- end }}
 {{- if (.Values.serviceMonitor).enabled }}
 {{- if .Values.podMonitor.enabled }}
@@ -43,7 +47,7 @@ spec:
     - port: admin
       interval: {{ default "15s" .Values.serviceMonitor.interval }}
       authorization:
-        credentials: {name: {{ .Values.secretName }}, key: admin.token}
+        credentials: {name: {{ .Values.secretName }}, key: {{ include "tidegate.monitorToken" . }}}
 {{- end }}
 {{- if (.Values.prometheusRule).enabled }}
 ---

@@ -17,6 +17,7 @@ metadata:
 data:
   gossip.keys: {{ randBytes 32 | printf "%s\n" | b64enc }}
   admin.token: {{ randAlphaNum 43 | printf "%s\n" | b64enc }}
+  read.token: {{ randAlphaNum 43 | printf "%s\n" | b64enc }}
 {{- end }}
 {{- if and (eq .Values.tls.secretName "tidegate-tls") (not (has "tidegate-tls" $names)) (not .Values.certificate.enabled) }}
 {{- $name := include "tidegate.fullname" . }}
