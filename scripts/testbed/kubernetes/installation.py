@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import signal
 import time
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -12,7 +13,7 @@ from ..client import Client
 from ..instance import ADMIN_PORT, Json, http_get
 from ..ledger import Ledger
 from ..mqtt import Version
-from ..process import until
+from ..process import run, until
 from ..script import ClientKind
 from ..stream import Transport
 from . import cluster
@@ -30,6 +31,11 @@ ENDING_S = 1.0
 
 def values(**more: object) -> Json:
     return {"image": cluster.image("current"), "resources": RESOURCES, "brokers": {"name": BROKERS}, "ipv6": cluster.IS_IPV6, **more}
+
+
+async def signal_container(pod: Json, number: signal.Signals) -> None:
+    container = pod["status"]["containerStatuses"][0]["containerID"].removeprefix("containerd://")
+    await run("ctr", "-a", "containerd.sock", "-n", "k8s.io", "tasks", "kill", "--signal", number.name, container)
 
 
 class Installation:

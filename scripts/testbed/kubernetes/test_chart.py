@@ -15,7 +15,7 @@ from ..instance import ADMIN_PORT, http_get
 from ..process import Process, call, run, until
 from ..stream import Target, Transport
 from . import brokers, cluster
-from .installation import CHART, CLIENTS, Installation, values
+from .installation import CHART, CLIENTS, Installation, signal_container, values
 from .namespace import TIMEOUT_S, eventually
 
 CHANGES = {
@@ -202,11 +202,6 @@ async def test_a_bad_configuration_never_reaches_a_running_pod(site):
     await site.namespace.run("helm", "rollback", "tidegate", str(good))
     await site.settled()
     await site.assert_unharmed("old pods restarted, rolled back")
-
-
-async def signal_container(pod, number):
-    container = pod["status"]["containerStatuses"][0]["containerID"].removeprefix("containerd://")
-    await run("ctr", "-a", "containerd.sock", "-n", "k8s.io", "tasks", "kill", "--signal", number.name, container)
 
 
 async def test_an_upgrade_and_its_rollback_keep_the_secrets(site):

@@ -3,13 +3,17 @@
 import base64
 import json
 import os
+import re
 import shutil
+import signal
 
 import pytest
 
 from ..certificates import self_signed
+from ..instance import ADMIN_PORT, http_get
+from ..process import run
 from . import brokers, cluster
-from .installation import CHART, CLIENTS, RESOURCES, values
+from .installation import CHART, CLIENTS, RESOURCES, signal_container, values
 from .namespace import eventually
 
 RELEASED_CHART = brokers.ROOT / "tests/fixtures/released/chart"
@@ -20,6 +24,38 @@ async def create_secrets(site):
     await site.namespace.kubectl("create", "secret", "tls", "tidegate-tls", "--cert", "server.pem", "--key", "server.key")
     texts = [f"--from-literal={name}={base64.b64encode(os.urandom(32)).decode()}" for name in ("gossip.keys", "admin.token")]
     await site.namespace.kubectl("create", "secret", "generic", "tidegate", *texts)
+
+
+async def add_read_token(site):
+    """Runs the command of the manual."""
+    (options,) = re.findall(r"^kubectl (patch secret .*)", (brokers.ROOT / "docs/kubernetes.md").read_text(), re.MULTILINE)
+    await run("sh", "-c", f"kubectl --namespace {site.namespace.name} {options}")
+
+
+async def assert_only_the_admin_token_writes(site):
+    pod = (await site.pods())[0]
+    token = (await site.namespace.secret())["read.token"]
+    assert (await http_get(pod["status"]["podIP"], ADMIN_PORT, "/metrics", token))[0] == 200
+    ban = ["/tidegate", "ban", "192.0.2.1", "--token-file", "/etc/tidegate/secrets/read.token"]
+    refused = await site.namespace.attempt("kubectl", "exec", pod["metadata"]["name"], "--", *ban)
+    assert refused.returncode != 0 and "may write" in refused.stderr, refused
+    await site.command("ban", "192.0.2.2")
+    assert [each["cidr"] for each in (await site.query("bans"))["bans"]] == ["192.0.2.2"]
+
+
+async def assert_survives_a_kill(site):
+    """Only the clients of the killed instance reconnect and have their wills published, and the instance rejoins the tier."""
+    counts = {name: (await site.query("status", pod=name))["connections"] for name in await site.pod_names()}
+    victim = max(counts, key=counts.get)
+    await signal_container(await site.namespace.get(f"pods/{victim}"), signal.SIGKILL)
+
+    async def has_restarted():
+        return (await site.namespace.get(f"pods/{victim}"))["status"]["containerStatuses"][0]["restartCount"] == 1
+
+    await eventually("the container has restarted", has_restarted)
+    await site.settled()
+    harm = await site.harm(f"killed with {counts[victim]} clients")
+    assert (harm["absent"], harm["closed"], harm["false wills"]) == (0, counts[victim], counts[victim])
 
 
 async def test_upgrade_from_the_last_release(fresh):
@@ -42,6 +78,28 @@ async def test_upgrade_from_the_last_release(fresh):
     await fresh.command("pools")
 
 
+async def test_a_read_token_is_added_to_an_existing_secret_and_rolled_back(fresh):
+    await create_secrets(fresh)
+    await fresh.helm("install", values())
+    await fresh.settled()
+    await fresh.knows_brokers()
+    await fresh.connect()
+    pods = await fresh.pod_names()
+    refused = await fresh.namespace.attempt("helm", "upgrade", "tidegate", str(CHART), "--reuse-values", "--set", "readToken=true")
+    assert refused.returncode != 0 and "read.token" in refused.stdout + refused.stderr, refused
+    assert await fresh.pod_names() == pods
+
+    await add_read_token(fresh)
+    await fresh.upgrade(values(readToken=True))
+    assert await fresh.assert_unharmed("with a read token") >= CLIENTS
+    await assert_only_the_admin_token_writes(fresh)
+    await fresh.namespace.run("helm", "rollback", "tidegate", "1")
+    await fresh.settled()
+    assert await fresh.assert_unharmed("rolled back") >= CLIENTS
+    await fresh.command("unban", "192.0.2.2")
+    await assert_survives_a_kill(fresh)
+
+
 @pytest.mark.skipif(not cluster.IS_IPV6, reason="needs --ipv6")
 async def test_the_chart_on_ipv6(fresh):
     await fresh.helm("install", values())
@@ -51,6 +109,7 @@ async def test_the_chart_on_ipv6(fresh):
     await fresh.connect()
     await fresh.restart()
     assert await fresh.assert_unharmed("restarted") >= CLIENTS
+    await assert_survives_a_kill(fresh)
 
 
 async def test_a_daemonset_on_the_network_of_the_node(fresh):
@@ -88,3 +147,13 @@ async def test_kustomize(fresh, tmp_path):
     await fresh.knows_brokers()
     await fresh.connect()
     assert fresh.is_level(2)
+    await assert_survives_a_kill(fresh)
+
+    # The edit that the file describes. It replaces all pods, each with a graceful shutdown.
+    await add_read_token(fresh)
+    config = deploy / base / "tidegate.toml"
+    config.write_text(re.sub(r"\ntoken_file.*\n#.*\n#(token_file.*)\n#", r"\n\1\n", config.read_text()))
+    await fresh.namespace.kubectl("apply", "--kustomize", str(tmp_path))
+    await fresh.settled()
+    assert await fresh.assert_unharmed("with a read token") >= CLIENTS
+    await assert_only_the_admin_token_writes(fresh)
