@@ -14,9 +14,9 @@ import pytest
 
 from ..crowd import Crowd
 from ..fake_broker import FakeBroker
-from ..instance import binary
+from ..instance import ADMIN_PORT, Instance, binary, http_get
 from ..mqtt import Version
-from ..process import call
+from ..process import call, run
 from ..script import ClientKind, Layout
 from ..site import Site
 from ..stream import Target, Transport
@@ -209,10 +209,50 @@ async def test_a_mixed_tier_keeps_held_wills_through_takeovers(bed, released, di
         assert site.tier.logged_errors() == []
 
 
+# The default of `goodbye.hold`.
+DEFAULT_HOLD_S = 30
+
+
+class InstanceWithToken(Instance):
+    def command_line(self, *arguments):
+        return super().command_line(*arguments, "--token-file", str(self.config.with_name("admin.token")))
+
+    async def request(self, path):
+        return await http_get(self.host, ADMIN_PORT, path, self.config.with_name("admin.token").read_text())
+
+
+class TierFromInit(Tidegate):
+    """Runs the files of `tidegate init`, unchanged."""
+
+    async def init(self):
+        folder, brokers = self._folder / "tier", ",".join(endpoint.address for endpoint in self.endpoints)
+        await run(self.binary, "init", str(folder), "--brokers", brokers, "--tier", ",".join(self.hosts))
+        self.instances = [InstanceWithToken(f"lb-{number}", host, folder) for number, host in enumerate(self.hosts, 1)]
+        self.processes = {index: instance.processes for index, instance in enumerate(self.instances)}
+
+    def _start_process(self, instance):
+        self.instances[instance].spawn(self.binary)
+
+
+async def history(member):
+    """Returns the connections of the instance and of each broker in steps of 10 s, the oldest first."""
+    view = await member.get("history?span=1h&points=360")
+    tracks = {each["instance"]: each for each in view["instances"]} | {each["address"]: each for each in view["endpoints"]}
+    return {name: [count for count in track["connections"] if count is not None] for name, track in tracks.items()}
+
+
+async def events(member):
+    return {(event["at_ms"], event["text"]) for event in (await member.get("events?limit=1024"))["events"]}
+
+
 async def stored_orders(site):
-    """Returns the orders and bans of each instance."""
-    pictures = [await picture(member) for member in site.tier.instances]
-    return [(each["orders"], each["bans"]) for each in pictures]
+    """Returns the orders and bans of each instance, and their effects on its brokers."""
+    found = []
+    for member in site.tier.instances:
+        seen = await picture(member)
+        effects = {each["address"]: (each["drain"], each["weight"], each["max_connections"]) for each in await member.endpoints()}
+        found.append((seen["orders"], seen["bans"], effects))
+    return found
 
 
 async def give_orders(site, number):
@@ -224,7 +264,8 @@ async def give_orders(site, number):
     await site.tier.command("ban", f"192.0.2.{number + 1}")
 
     def are_complete(found):
-        return all((len(orders), len(bans)) == (3 * (number + 1), number + 1) for orders, bans in found)
+        expected = (3 * (number + 1), number + 1, (True, 2, 1000))
+        return all((len(orders), len(bans), effects[address]) == expected for orders, bans, effects in found)
 
     return await eventually(lambda: stored_orders(site), are_complete)
 
@@ -232,8 +273,9 @@ async def give_orders(site, number):
 @pytest.mark.timed
 async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, released):
     """Plain clients keep their one connection throughout. Those with TLS reconnect, and the brokers share no sessions, so a lost hold is a will."""
-    site = Site(0, Tidegate, Layout(INSTANCES, (1,) * 5, hold_s=HOLD_S), bed.folder)
+    site = Site(0, TierFromInit, Layout(INSTANCES, (1,) * 5), bed.folder)
     site.tier.binary = released
+    await site.tier.init()
     async with site.running():
         for transport, version, instance in itertools.product(
             (Transport.TCP, Transport.TLS), (Version.V3_1_1, Version.V5), range(INSTANCES)
@@ -242,17 +284,27 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
                 site.add_client(ClientKind(has_will=True, retry_s=0.2, talks=number < 2, version=version, transport=transport), instance)
         await site.all_connected()
         plain = [client for client in site.clients if not client.kind.transport.has_tls]
+        for member in site.tier.instances:
+            await eventually(lambda: history(member), lambda tracks: len(tracks) == 6 and all(map(any, tracks.values())))
 
         for number, (way, next_binary) in enumerate((("upgraded", binary()), ("rolled back", released))):
             orders = await give_orders(site, number)
             site.tier.binary = next_binary
-            for instance in range(INSTANCES):
-                old = site.tier.processes[instance][-1]
+            for instance, member in enumerate(site.tier.instances):
+                old, old_history, old_events = member.process, await history(member), await events(member)
                 await site.tier.upgrade(instance)
+                new_history = await history(member)
+                assert {name: new_history[name][: len(points)] for name, points in old_history.items()} == old_history
+                assert old_events and old_events <= await events(member)
+                own_plain = sum(client.instance == instance for client in plain)
+                await eventually(lambda: member.get("clients?listener=mqtt"), lambda view: len(view["clients"]) == own_plain)
+                # Without the signal, it takes 15 minutes to close its clients with TLS.
+                old.send_signal(signal.SIGTERM)
                 await old.ended()
+                print(f"\n{member.name} has kept {len(old_events)} events and {sum(map(len, old_history.values()))} history points", end="")
                 await site.all_connected()
             # A will that was not cancelled appears only now.
-            await asyncio.sleep(HOLD_S + 2)
+            await asyncio.sleep(DEFAULT_HOLD_S + 2)
             harm = {
                 "plain clients cut": sum(len(client.attempts) > 1 or client.broker is None for client in plain),
                 "failed connects": sum(not attempt.is_accepted for attempt in site.ledger.attempts),
@@ -266,6 +318,7 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
         assert site.tier.logged_errors() == []
 
         # With all instances stopped, only the files have the orders. Each release reads those of the other.
+        # History and events are only in memory.
         for client in site.clients:
             client.leave(is_orderly=True)
         for number, next_binary in ((2, binary()), (3, released)):
