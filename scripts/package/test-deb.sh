@@ -3,6 +3,7 @@
 #
 # Tests installation, start, a message over TLS, sandboxing, reloads, an invalid configuration, a crash, a hang, an upgrade,
 # remove and purge, and apt from the last release and back. Clients connect during reloads, crashes and upgrades, and none may be refused.
+# With the files of `init`, the service is killed and stopped under clients with wills.
 # Finally, a new container takes over from an old one. Takes two minutes, and a minute more on the first run, which builds the container's image.
 #
 # --binary FILE  packages this binary [default: builds a release]
@@ -22,7 +23,7 @@ while [ $# -gt 0 ]; do
     --binary) binary=(--binary "$2") && shift 2 ;;
     --package) package=$2 && shift 2 ;;
     --image) image_only=yes && shift ;;
-    *) sed -n 2,11p "$0" >&2 && exit 64 ;;
+    *) sed -n 2,12p "$0" >&2 && exit 64 ;;
     esac
 done
 
@@ -126,12 +127,15 @@ if [ -z "$package" ]; then
     package=$(echo "$state"/*.deb)
 fi
 
+# Only the network settings belong to a container. fs.nr_open would change the host.
+mapfile -t sysctls < <(sed -n 's/^\(net\.[^ ]*\) = /--sysctl=\1=/p' deploy/systemd/90-tidegate.conf)
+
 # These are the only privileges that systemd needs as init. The container has its own control groups, not the host's.
 # Without CAP_SYS_RESOURCE, systemd lowers the unit's limit of descriptors and does not set its OOM score.
 docker rm --force "$box" >/dev/null 2>&1 || true
 docker run --detach --name "$box" --network none --cgroupns private --cap-add SYS_ADMIN --cap-add NET_ADMIN \
     --security-opt seccomp=unconfined --security-opt apparmor=unconfined --env container=docker \
-    --tmpfs /run --tmpfs /run/lock "$image" sh -c '
+    --tmpfs /run --tmpfs /run/lock "${sysctls[@]}" "$image" sh -c '
         for groups in /sys/fs/cgroup/systemd /sys/fs/cgroup; do
             mount -o remount,bind,rw "$groups" && break
         done
@@ -295,6 +299,50 @@ within test -e /etc/tidegate/tidegate.toml || fail "the configuration is gone"
 step "purge: only the operator's keys are left"
 within dpkg --purge tidegate >/dev/null
 [ "$(within sh -c 'ls /etc/tidegate')" = $'server.crt\nserver.key' ] || fail "in /etc/tidegate: $(within ls /etc/tidegate)"
+
+step "the files of init, unchanged: the service and a second instance, under ten clients with wills"
+within dpkg --install /tidegate.deb >/dev/null
+within sh -ec 'rm -r /run/systemd/system/tidegate.service.d && systemctl daemon-reload
+    tidegate init tier --brokers 127.0.0.1:1883,127.0.0.1:1885 --tier 127.0.0.2,127.0.0.3 >/dev/null
+    install -g tidegate-keys -m 0640 tier/gossip.keys tier/*.token tier/server.* /etc/tidegate/
+    install -m 0644 tier/lb-1.toml /etc/tidegate/tidegate.toml
+    systemctl enable --quiet --now tidegate
+    systemd-run --quiet --unit lb-2 tidegate run /tier/lb-2.toml
+    printf "127.0.0.2 tier\n127.0.0.3 tier\n" >>/etc/hosts'
+ask() { within tidegate --admin "http://$1:9090" --token-file /tier/admin.token "${@:2}"; }
+# lists HOST COUNT PATTERN COMMAND...: whether so many lines of the command's output at that instance match.
+lists() { [ "$(ask "$1" "${@:4}" | grep -c "$3")" = "$2" ]; }
+# wills: prints the number of wills since the last call. The broker queues them for this persistent session.
+wills() { within sh -c 'mosquitto_sub -i backend -c -q 1 -t wills -W 2 2>/dev/null | wc -l'; }
+wait_until "a tier of two" lists 127.0.0.2 2 ' alive ' members
+wills >/dev/null
+# Each client tries the addresses in their order, so it prefers the service.
+for number in {1..10}; do
+    within systemd-run --quiet --unit "device-$number" \
+        mosquitto_sub -h tier -i "device-$number" -t commands --will-topic wills --will-payload gone --will-qos 1
+done
+wait_until "the clients" lists 127.0.0.2 10 device- clients --here
+ask 127.0.0.2 ban 192.0.2.9 >/dev/null
+
+step "killed: each will is published once, and the clients return"
+within kill -KILL "$(main_pid)"
+wait_until "the clients after the crash" lists 127.0.0.2 10 device- clients --here
+wait_until "a tier of two after the crash" lists 127.0.0.2 2 ' alive ' members
+[ "$(wills)" = 10 ] || fail "the crash did not publish each will once"
+
+step "stopped: the clients move to the other instance without a will, and the ban is stored"
+# They also move to another broker. On the same one, a stall of 200 ms would let the new connection displace the held one, with its will.
+within systemd-run --quiet --unit second-broker mosquitto -p 1885
+wait_until "the second broker" lists 127.0.0.3 1 ':1885  *up ' pools
+ask 127.0.0.3 drain 127.0.0.1:1883 >/dev/null
+within systemctl stop tidegate
+[ "$(within systemctl show --property Result --value tidegate)" = success ] || fail "no graceful shutdown"
+wait_until "the clients at the other instance" lists 127.0.0.3 10 device- clients --here
+[ "$(wills)" = 0 ] || fail "the graceful shutdown published wills"
+within sh -c 'systemctl stop "device-*" && systemctl stop lb-2 && systemctl start tidegate'
+lists 127.0.0.2 1 192.0.2.9 bans || fail "the ban is lost"
+ask 127.0.0.2 undrain 127.0.0.1:1883 >/dev/null
+within dpkg --purge tidegate >/dev/null
 
 # runs PACKAGE: whether the service runs the version of that package.
 runs() { [[ $(within tidegate status --json | tr -d ' ') == *"\"version\":\"$(within dpkg-deb --field "$1" Version)\""* ]]; }
