@@ -6,6 +6,7 @@ mod columns;
 mod events;
 mod levelling;
 mod name;
+mod orders;
 mod tables;
 
 pub(crate) use cell::{bytes, listed, milliseconds, plain, rate, span};
@@ -17,9 +18,9 @@ pub(crate) use columns::{TableStyle, Width};
 pub(crate) use events::event_sentence;
 pub(crate) use levelling::{left_out_lines, level_line, reassigned_line};
 pub(crate) use name::{instance_level_lines, name_lines};
+pub(crate) use orders::{ban_lines, bans_table, drain_lines, drains_table, empty_lines};
 pub(crate) use tables::{
-    PoolExtras, ban_lines, bans_table, drain_lines, drains_table, empty_lines, members_table,
-    pools_table, readiness_table, reload_lines, status_table,
+    PoolExtras, members_table, pools_table, readiness_table, reload_lines, status_table,
 };
 
 /// Reads a response that a test has written as JSON.
