@@ -337,7 +337,12 @@ def check_compose(tidegate):
             print(f"compose specification: {file}: {', '.join(services)}")
         except ValueError as error:
             miss(f"{file}: {error}")
-    for file in ("deploy/compose/tidegate.toml", "deploy/image/tidegate.toml"):
+    for file in (
+        "deploy/compose/tidegate.toml",
+        "deploy/compose/entry.toml",
+        "deploy/compose-cluster/tidegate.toml",
+        "deploy/image/tidegate.toml",
+    ):
         # This host may have no route that gives it an address.
         configuration(file, (ROOT / file).read_text().replace("0.0.0.0/0", "127.0.0.1"), tidegate)
 
