@@ -49,7 +49,7 @@ command_acceptance() {
 #   testbed.sh bench --only 'qos1-tls*'    selected rows; --list prints their names, also of those that are not published
 #   testbed.sh bench --quick               one round, as a smoke test. Set TIDEGATE, or the builds take half an hour
 #   testbed.sh bench --agree ONE OTHER     compares the results in two folders
-#   testbed.sh bench --publish             writes the results into docs/performance.md and README.md, unless they contradict themselves
+#   testbed.sh bench --publish             writes the results into the manual and README.md, unless they contradict themselves
 # Envoy takes part if it is on the PATH.
 # TIDEGATE is the binary to measure, by default the guided build of this checkout, as it ships. TIDEGATE_INSTALLED is what `cargo install`
 # makes, and is built with it. TIDEGATE_B is a second binary to compare it with: --contenders tidegate,tidegate-b. Results are stored per row

@@ -34,7 +34,7 @@ tests:
                 The page shows which. The clients have moved to the other instances. Start the instance again; if it is gone for good, check
                 that the DNS name of the clients does not have its address.
               page: http://a:9090/#instances
-              manual: docs/troubleshooting.md#members-and-configuration
+              manual: docs/troubleshooting.md#instances-and-configuration
     promql_expr_test:
       - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 8m
@@ -159,7 +159,7 @@ tests:
                 Correct the clock (NTP) of b:9090. If it is off by more than 30 s, the other instances ignore the instance after its next
                 restart.
               page: http://a:9090/#instances
-              manual: docs/troubleshooting.md#members-and-configuration
+              manual: docs/troubleshooting.md#instances-and-configuration
 
   # A broker fails a client a minute, which are all that it gets; its health checks succeed. Another one fails one of ten.
   - interval: 15s
@@ -268,7 +268,7 @@ tests:
               summary: "a:9090 rejects gossip: key"
               description: "The sender has other keys: compare cluster.keys_file on all instances."
               page: http://a:9090/#instances
-              manual: docs/troubleshooting.md#members-and-configuration
+              manual: docs/troubleshooting.md#instances-and-configuration
     promql_expr_test:
       - expr: 'ALERTS{alertname=~"Tidegate(Descriptors|ReloadRefused|GossipRestarted)",alertstate="firing"}'
         eval_time: 8m

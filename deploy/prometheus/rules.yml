@@ -40,7 +40,7 @@ groups:
           page: &instances >-
             {{ with printf `up{job="tidegate",namespace=%q} == 1` $labels.namespace | query | sortByLabel "instance"
             }}http://{{ (first .).Labels.instance }}/#instances{{ end }}
-          manual: docs/tier.md#clients-that-take-one-address
+          manual: docs/name.md#dns-round-robin
 
       - alert: TidegateNoEndpoint
         # A half_open last resort answers no client. The second part: DNS has never returned a broker, so there is no endpoint state. With a
@@ -228,7 +228,7 @@ groups:
           summary: "no broker of pool {{ $labels.pool }} takes clients: they go to pool {{ $labels.fallback }}"
           description: "The page shows why each broker is out. Clients come back by themselves."
           page: *brokers
-          manual: docs/clusters.md#spare-cluster
+          manual: docs/clusters.md#standby-cluster
 
       - alert: TidegateBrokersSplit
         # Only with health.routing. The probe has waited three rounds already.
@@ -327,7 +327,7 @@ groups:
             A broker that was added or restarted only fills up as clients reconnect. `tidegate level --dry-run` shows how many would move,
             `tidegate level` moves them.
           page: *brokers
-          manual: docs/operations.md#level-the-brokers
+          manual: docs/operations.md#rebalance-the-brokers
 
       - alert: TidegateDiscoveryStale
         expr: max by (namespace, pool) (tidegate_discovery_stale_seconds) > 300
@@ -376,7 +376,7 @@ groups:
             The page shows which. The clients have moved to the other instances. Start the instance again; if it is gone for good, check that
             the DNS name of the clients does not have its address.
           page: *instances
-          manual: docs/troubleshooting.md#members-and-configuration
+          manual: docs/troubleshooting.md#instances-and-configuration
 
       - alert: TidegateMemberMissing
         # No instance finds a member there. TidegateInstanceDown has the instances that are a target, and do not run.
@@ -390,7 +390,7 @@ groups:
           description: >-
             Start the instance. If it is gone for good, remove it from cluster.seeds and from the DNS name of the clients.
           page: *instances
-          manual: docs/troubleshooting.md#members-and-configuration
+          manual: docs/troubleshooting.md#instances-and-configuration
 
       - alert: TidegateMembersDisagree
         # Each instance counts the others: n - 1 in a complete tier of n instances.
@@ -410,7 +410,7 @@ groups:
             {{- else if eq . "cluster" }} because cluster.id differs.
             {{- else }}: {{ . }}.{{ end }}{{ end }}{{ else }} Allow UDP port 7946 between them, in both directions.{{ end }}
           page: *instances
-          manual: docs/troubleshooting.md#members-and-configuration
+          manual: docs/troubleshooting.md#instances-and-configuration
 
       # Beside TidegateMembersDisagree if the sender is a target, too.
       - alert: TidegateGossipRejected
@@ -426,7 +426,7 @@ groups:
             {{- else if eq $labels.reason "name" }}Two instances have the same name: set instance.name on one of them.
             {{- else }}Run `tidegate check --host`, and allow only the instances to reach UDP port 7946.{{ end }}
           page: "http://{{ $labels.instance }}/#instances"
-          manual: docs/troubleshooting.md#members-and-configuration
+          manual: docs/troubleshooting.md#instances-and-configuration
 
       - alert: TidegateMemberIndirect
         expr: max by (namespace, instance) (tidegate_cluster_members{state="indirect"}) > 0
@@ -438,7 +438,7 @@ groups:
             Its counts of that instance are old, so the brokers are less balanced. The page shows which instance it is. Allow UDP port 7946
             between the two, and check cluster.advertise on the instance.
           page: "http://{{ $labels.instance }}/#instances"
-          manual: docs/troubleshooting.md#members-and-configuration
+          manual: docs/troubleshooting.md#instances-and-configuration
 
       - alert: TidegateMemberUnlisted
         expr: max by (namespace) (tidegate_name_candidates{state=~"unreachable|other_zone|no_name_server"}) > 0
@@ -450,7 +450,7 @@ groups:
             The others carry its clients. `tidegate name` shows which instance it is, and why: open the ports of its listeners, correct
             name_server.addresses or name_server.zone, or give it [name_server].
           page: *instances
-          manual: docs/tier.md#the-tiers-own-name
+          manual: docs/name.md#built-in-dns-failover
 
       - alert: TidegateClockSkew
         expr: max by (namespace) (abs(tidegate_cluster_clock_skew_seconds)) > 10
@@ -463,7 +463,7 @@ groups:
             sortByLabel "instance" }} {{ .Labels.instance }}{{ end }}. If it is off by more than 30 s, the other instances ignore the instance
             after its next restart.
           page: *instances
-          manual: docs/troubleshooting.md#members-and-configuration
+          manual: docs/troubleshooting.md#instances-and-configuration
 
       - alert: TidegateNameTaken
         expr: count by (namespace) (tidegate_cluster_name_taken > 0)
@@ -474,7 +474,7 @@ groups:
           description: >-
             The tier counts only the one that started later. Set instance.name on one of them. `tidegate events` has both addresses.
           page: *instances
-          manual: docs/troubleshooting.md#members-and-configuration
+          manual: docs/troubleshooting.md#instances-and-configuration
 
       - alert: TidegateConfigurationDiffers
         expr: max by (namespace) (tidegate_cluster_differing_pools) > 0
@@ -485,7 +485,7 @@ groups:
           description: >-
             So they balance by different rules. CONFIG on the page shows who differs. Reload the instances that have the old file.
           page: *instances
-          manual: docs/troubleshooting.md#members-and-configuration
+          manual: docs/troubleshooting.md#instances-and-configuration
 
       # TidegateFileNotInForce follows if the file stays as it is. `tidegate reload --check` does not count.
       - alert: TidegateReloadRefused
@@ -521,7 +521,7 @@ groups:
             Drains and bans hold, but are lost when all instances restart at once. The log has the error: free the disk, or correct the rights
             of instance.state_dir.
           page: *orders
-          manual: docs/operations.md#drains-and-bans-after-a-restart
+          manual: docs/operations.md#runtime-overrides
 
       - alert: TidegateConnectionLimit
         # The limit is lower than what open files allow, unless limits.max_connections is set.
@@ -580,7 +580,7 @@ groups:
           summary: "{{ $labels.instance }} had to restart its gossip"
           description: "Clients and balancing are not affected. This is a fault in tidegate: please report it with `tidegate report`."
           page: "http://{{ $labels.instance }}/#timeline"
-          manual: docs/troubleshooting.md#members-and-configuration
+          manual: docs/troubleshooting.md#instances-and-configuration
 
       # Certificates and address lists.
 
@@ -601,7 +601,7 @@ groups:
             After that, clients with certificates from this CA are refused. Add the new CA to the same file. If all clients have certificates
             from the new one, remove the old CA.
           page: *listeners
-          manual: docs/certificates.md#client-certificates
+          manual: docs/certificates.md#client-certificates-mtls
 
       - alert: TidegateRevocationListOutdated
         expr: min by (namespace, listener) (tidegate_crl_expiry_timestamp_seconds) - time() < 0

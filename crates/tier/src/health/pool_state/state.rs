@@ -22,7 +22,7 @@
 //! | `degraded` | guess | it is slower or more loaded than the others | three quarters to a quarter | `slowness` |
 //! | `up` | | none of this | its share | |
 //!
-//! [`Candidate::cause`] decides between them. The manual has the same table, in docs/troubleshooting.md.
+//! [`Candidate::cause`] decides between them. The manual lists the states in docs/troubleshooting.md.
 
 use super::candidate::Candidate;
 use super::newcomer::Newcomer;
