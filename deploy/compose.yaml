@@ -77,9 +77,9 @@ services:
       - ./compose:/etc/tidegate:ro
     tmpfs: ["/var/lib/tidegate:mode=1777"]
     ports:
-      - "127.0.0.1:11880:1883"
-      - "127.0.0.1:18880:8883"
-      - "127.0.0.1:19090:9091"
+      - "127.0.0.1:${TIDEGATE_MQTT_PORT:-11880}:1883"
+      - "127.0.0.1:${TIDEGATE_TLS_PORT:-18880}:8883"
+      - "127.0.0.1:${TIDEGATE_ADMIN_PORT:-19090}:9091"
 
   prometheus:
     image: "${PROMETHEUS_IMAGE:-prom/prometheus:v2.53.4}"

@@ -56,7 +56,7 @@ if [ ! -e read.token ]; then
 fi
 # Compose cannot test whether a file exists, so compose.yaml only uses read.token if this variable names it.
 if [ "$folder" = deploy/secrets ] && ! grep -qs '^TIDEGATE_READ_TOKEN_NAME=' ../.env; then
-    printf '\nTIDEGATE_READ_TOKEN_NAME=read.token\n' >>../.env
+    (umask 022 && printf '\nTIDEGATE_READ_TOKEN_NAME=read.token\n' >>../.env)
 fi
 chmod 0644 server.crt ca.crt
 # The containers read these files as user 65532. Other users of the host cannot open the folder. Only the owner can read the CA's key.
