@@ -70,7 +70,8 @@ case "$*" in
 esac
 
 if [ "${1-}" = --release ]; then
-    need python3=python3
+    # Outside of the virtual environment, pyenv's python3 would put itself first in the PATH of all sections.
+    if [ $# -eq 1 ]; then need_python; else need python3=python3; fi
     exec python3 -u -m gates "${@:2}"
 fi
 
