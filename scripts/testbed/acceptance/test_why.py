@@ -115,7 +115,7 @@ async def test_dns_is_down(bed, brokers):
 @pytest.mark.long
 async def test_the_log_counts_each_connection_over_a_limit(tier):
     def lines():
-        return [line for line in tier[0].log.read_text().splitlines() if "connection refused" in line]
+        return [line for line in tier[0].log.read_text().splitlines() if "access: connection refused" in line]
 
     def count(lines):
         return len(lines) + sum(map(int, re.findall(r"more=(\d+)", "\n".join(lines))))
