@@ -102,7 +102,11 @@ fn stuck_clients(down: &[BrokerFault<'_>]) -> Option<String> {
             1 => "1 client is".to_owned(),
             count => format!("{count} clients are"),
         };
-    Some(format!("{clients} still connected there: if it does not recover, run `tidegate empty`"))
+    let address =
+        if let [fault] = down { fault.broker.views[0].1.address.as_str() } else { "BROKER" };
+    Some(format!(
+        "{clients} still connected there: if it does not recover, run `tidegate empty {address}`, and `undrain` later"
+    ))
 }
 
 /// Adds to the problem of a blocked pool that its brokers may be waiting for one that has just failed silently.

@@ -291,6 +291,7 @@ fn a_hung_and_an_overloaded_broker_each_get_their_own_advice() {
     });
     let found = diagnose(&tier);
     assert!(found[0].advice.contains("50 clients are still connected"), "{found:#?}");
+    assert!(found[0].advice.contains("`tidegate empty 10.0.0.1:1883`"), "{found:#?}");
     assert!(found[1].advice.contains("overload protection"), "{found:#?}");
 }
 
