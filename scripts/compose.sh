@@ -130,10 +130,10 @@ Try three failures, and watch the page of lb-2. The second command ends each one
 1. An instance dies. The other two go on, and its clients return when it does.
   ./scripts/compose.sh kill lb-1
   ./scripts/compose.sh start lb-1
-2. A broker dies. Its clients reconnect and get another broker.
+2. A broker dies. It leaves DNS and the page's table, and its clients reconnect to another broker.
   docker kill ${PROJECT}_broker_1
   docker start ${PROJECT}_broker_1
-3. A broker hangs. It fails its health check and gets no new clients.
+3. A broker hangs. It fails its health check and gets no new clients. Those that it has receive nothing meanwhile.
   docker pause ${PROJECT}_broker_2
   docker unpause ${PROJECT}_broker_2
 
@@ -173,7 +173,7 @@ up() {
 
 down() {
     # Compose 1 cannot stop a paused container.
-    containers --filter status=paused | xargs --no-run-if-empty docker unpause
+    containers --filter status=paused | xargs --no-run-if-empty docker unpause >/dev/null
     compose down --volumes --remove-orphans --timeout 1 "$@"
     remove_configuration
 }
@@ -196,6 +196,10 @@ down)
 brokers)
     [[ $# -eq 2 && $2 =~ ^[0-9]+$ ]] || misused
     on_cluster up --detach --no-recreate --scale "broker=$2" broker
+    ;;
+exec)
+    # Compose 1 demands a terminal, unless it is told that there is none.
+    if [ -t 0 ] || [[ " $* " == *" -T "* ]]; then on_cluster "$@"; else on_cluster exec -T "${@:2}"; fi
     ;;
 *) on_cluster "$@" ;;
 esac

@@ -78,7 +78,7 @@ class TestCluster:
 
     def test_the_page_is_served_and_a_reload_sees_an_edit(self):
         assert "<title>" in http(19091, "/")
-        assert_reload_sees_an_edit(self.checkout, "target/compose/config/tidegate.toml", f"{SCRIPT} exec -T lb-2", 19093, self.token)
+        assert_reload_sees_an_edit(self.checkout, "target/compose/config/tidegate.toml", f"{SCRIPT} exec lb-2", 19093, self.token)
 
     def test_a_second_up_is_refused(self):
         assert "exists already" in self.checkout.run(UP, status=1)
