@@ -193,18 +193,18 @@ impl KnownMember {
         }
     }
 
-    /// The report without what may be outdated. A dead member has no addresses.
-    fn valid_report(&self) -> Option<NameReport> {
+    /// The report without what may be outdated. A dead member has no addresses, as long as its return would be noticed.
+    fn valid_report(&self, is_cut_off: bool) -> Option<NameReport> {
         let report = self.report.clone()?;
         match self.contact {
             Contact::Records => Some(report),
-            Contact::Queried | Contact::Silent(_) => Some(NameReport {
+            Contact::Dead if !is_cut_off => None,
+            Contact::Queried | Contact::Silent(_) | Contact::Dead => Some(NameReport {
                 is_ready: self.readiness != Readiness::NotReady,
                 is_levelling: false,
                 reach: ReachReport::default(),
                 ..report
             }),
-            Contact::Dead => None,
         }
     }
 }
@@ -248,9 +248,7 @@ impl Roster {
         self.zone = zone;
         self.observe(seen, now);
         self.judge_silent(probed_at, now);
-        let is_ready =
-            |known: &KnownMember| known.is_in(zone) && known.readiness == Readiness::Ready;
-        let is_any_ready = self.members.values().any(is_ready);
+        let is_any_ready = self.is_any_ready();
         for known in self.members.values_mut() {
             let lags = is_any_ready && known.readiness == Readiness::NotReady;
             known.lagging_since = lags.then(|| known.lagging_since.unwrap_or(now));
@@ -259,6 +257,12 @@ impl Roster {
             self.has_met_others = true;
             self.complete_at = self.complete_at.map(|at| at.min(now + MEETING_TIME));
         }
+    }
+
+    fn is_any_ready(&self) -> bool {
+        self.members
+            .values()
+            .any(|known| known.is_in(self.zone) && known.readiness == Readiness::Ready)
     }
 
     fn observe(&mut self, seen: &[SeenMember], now: Instant) {
@@ -339,6 +343,11 @@ impl Roster {
 
     /// The input of [`super::answer::NameAnswer::decide`].
     pub fn members(&self, now: Instant) -> Vec<NameMember> {
+        // See `judge_silent`: a lost member stays silent, and does not become dead, while the own network is in doubt.
+        let is_unjudged = |known: &KnownMember| {
+            matches!((known.state, known.contact), (MemberState::Lost, Contact::Silent(_)))
+        };
+        let is_cut_off = self.members.values().any(is_unjudged) && !self.is_any_ready();
         let mut members = Vec::new();
         for (id, known) in &self.members {
             // The records of a new member follow its first message.
@@ -349,7 +358,7 @@ impl Roster {
                 id: Arc::clone(id),
                 state: known.state,
                 connections: if known.state.counts() { known.connections } else { 0 },
-                report: known.valid_report(),
+                report: known.valid_report(is_cut_off),
                 fitness: known.fitness(now),
             });
         }

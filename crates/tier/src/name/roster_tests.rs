@@ -114,6 +114,20 @@ fn a_lost_member_is_listed_for_as_long_as_it_replies_and_a_dead_one_is_forgotten
 }
 
 #[test]
+fn a_member_that_is_cut_off_lists_the_dead_again_because_they_may_be_back() {
+    let mut tier = Tier::new(3);
+    tier.lose(2, None);
+    tier.has_broker = false;
+    tier.report(0).is_ready = false;
+    tier.report(1).is_ready = false;
+    assert_eq!(tier.after(10), [0, 1]);
+    tier.lose(1, None);
+    assert_eq!(tier.after(10), [0, 1, 2]);
+    tier.seen[1] = member(1);
+    assert_eq!(tier.after(10), [1]);
+}
+
+#[test]
 fn a_probe_counts_only_if_it_began_after_the_last_reply() {
     let mut tier = Tier::new(2);
     tier.lose(1, Some(Readiness::Ready));
