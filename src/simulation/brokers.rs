@@ -63,6 +63,10 @@ pub(super) struct Link {
     /// When the device reached that process, and how long its first CONNECT waited there.
     pub(super) began_at: Ms,
     pub(super) waited: Ms,
+    /// The part of `waited` in which the workers were busy or stalled.
+    pub(super) queued: Ms,
+    /// The part in which it waited for its turn at the broker.
+    pub(super) paced: Ms,
     pub(super) accepted_at: Ms,
     /// When the process began to close it, and why.
     pub(super) close: Option<(Ms, CloseReason)>,
@@ -86,6 +90,8 @@ impl Link {
             key,
             began_at: 0,
             waited: 0,
+            queued: 0,
+            paced: 0,
             accepted_at: 0,
             close: None,
             left_at: None,

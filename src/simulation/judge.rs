@@ -25,6 +25,9 @@ const SILENT_MEMBER_SLACK: Ms = 6000;
 /// A message that was under way, and the one that ends the hold.
 const LOST_MESSAGES_MAX: u32 = 2;
 
+/// The longest wait for `join_rate`.
+const PACED_MAX: Ms = 1000;
+
 /// The promises, and the states that a run has to reach to test them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Finding {
@@ -36,6 +39,10 @@ pub(super) enum Finding {
     WillOverdue,
     /// Guarantee 3.
     ConnectWaited,
+    /// It would have been in time, but for the workers' queue.
+    ConnectQueued,
+    /// The same, but for that queue and `join_rate`.
+    ConnectPaced,
     ClientLockedOut,
     /// Guarantee 4.
     FalseWill,
@@ -176,14 +183,23 @@ impl Judge<'_> {
         self.processes[link.process].instance
     }
 
+    fn judge_wait(&mut self, link: &Link) {
+        let own_stall = |kind| kind == FaultKind::Stall(self.instance(link));
+        let wait_max = ms(RELEASE_TIMEOUT + Duration::from_millis(50)) + self.admission_wait;
+        if link.waited <= wait_max || self.had_fault(link.began_at, link.accepted_at, own_stall) {
+            return;
+        }
+        let finding = match (link.waited - link.queued).saturating_sub(wait_max) {
+            0 => Finding::ConnectQueued,
+            excess if excess <= link.paced.min(PACED_MAX) => Finding::ConnectPaced,
+            _ => Finding::ConnectWaited,
+        };
+        self.add(finding, link);
+    }
+
     fn judge_link(&mut self, link: &Link) {
         let device = self.brokers.devices[link.device];
-        let own_stall = |kind| kind == FaultKind::Stall(self.processes[link.process].instance);
-        if link.waited > ms(RELEASE_TIMEOUT + Duration::from_millis(50)) + self.admission_wait
-            && !self.had_fault(link.began_at, link.accepted_at, own_stall)
-        {
-            self.add(Finding::ConnectWaited, link);
-        }
+        self.judge_wait(link);
         let Some(left_at) =
             link.left_at.filter(|_| link.close.is_some_and(|(_, reason)| reason.is_planned()))
         else {

@@ -14,6 +14,12 @@ const BROKERS: usize = 12;
 /// An `empty` of a million clients' twelfth takes three minutes at the default rate, and so does a `level` afterwards.
 const SETTLED_WITHIN: Ms = 3_600_000;
 
+/// With more clients on each instance, a reconnect storm may arrive faster than four workers accept it.
+const CLIENTS_WITHOUT_QUEUE: usize = 100_000;
+
+/// What delays a CONNECT in such a storm, and has nothing to do with holds.
+const STORM_WAITS: [Finding; 2] = [Finding::ConnectQueued, Finding::ConnectPaced];
+
 /// Measures what some events cost.
 struct Meter {
     world: Arc<World>,
@@ -42,17 +48,20 @@ impl Meter {
         let (counts, datagrams) = (self.world.counts(), self.world.network.0.lock().counts);
         let brokers = self.world.brokers.lock();
         let moved = brokers.links.len() - self.first_link;
+        let new_links = || brokers.links[self.first_link..].iter();
         let closed =
             brokers.links.iter().filter(|link| link.close.is_some_and(|(at, _)| at >= self.since));
         let false_wills =
             closed.filter(|link| link.will_at.is_some() && link.next.is_some()).count();
         println!(
-            "{event:<24} {:>5} s {moved:>8} moved {false_wills:>7} false wills {:>6.1} datagrams each {:>8} overflowed {:>5} ms longest gap {:>7} spread",
+            "{event:<24} {:>5} s {moved:>8} moved {false_wills:>7} false wills {:>6.1} datagrams each {:>8} overflowed {:>5} ms longest gap {:>7} spread {:>4} ms longest wait {:>5} ms longest queue",
             (now_ms() - self.since) / 1000,
             (datagrams.sent - self.datagrams.sent) as f64 / moved.max(1) as f64,
             datagrams.overflowed - self.datagrams.overflowed,
             std::mem::take(&mut *self.longest_gap.lock()),
             spread(&counts),
+            new_links().map(|link| link.waited - link.queued).max().unwrap_or(0),
+            new_links().map(|link| link.queued).max().unwrap_or(0),
         );
         (self.since, self.first_link, self.datagrams) = (now_ms(), brokers.links.len(), datagrams);
         false_wills
@@ -118,6 +127,9 @@ fn play_all_events(clients: u32, instances: usize) {
         let (status, body) = world.order(0, &format!("pools/{POOL}/level")).await.unwrap();
         assert!(status.is_success(), "{body}");
         meter.report("level").await;
+        let may_queue = clients as usize / instances > CLIENTS_WITHOUT_QUEUE;
+        // Nothing has stopped or died so far.
+        assert!(!may_queue || !judge(&world).0.keys().any(|one| STORM_WAITS.contains(one)));
         for instance in 0..instances {
             world.stop(instance).await;
             world.start(instance).await;
@@ -130,7 +142,13 @@ fn play_all_events(clients: u32, instances: usize) {
         meter.report("a third of brokers dies").await;
         let steepest = steepest_stop(&world);
         println!("the steepest stop cut {steepest:.1} % of its clients in one second");
-        assert_first_three_guarantees(judge(&world));
+        let mut verdict = judge(&world);
+        if may_queue {
+            let [queued, paced] =
+                STORM_WAITS.map(|finding| verdict.0.remove(&finding).unwrap_or_default().0);
+            println!("{queued} CONNECTs were late by the workers' queue, and {paced} by join_rate");
+        }
+        assert_first_three_guarantees(verdict);
         // A small instance may use the whole of `drain.rate`.
         assert!(steepest <= 5.0 || clients as usize / instances < 20 * 550);
     });

@@ -45,10 +45,12 @@ struct Turn {
     slowness: f64,
     /// How far the thread's work is ahead of the clock.
     ahead: Duration,
+    /// See [`time_in_queue`].
+    queued: Ms,
 }
 
 thread_local! {
-    static TURN: Cell<Turn> = const { Cell::new(Turn { role: Role::Outside, slowness: 0.0, ahead: Duration::ZERO }) };
+    static TURN: Cell<Turn> = const { Cell::new(Turn { role: Role::Outside, slowness: 0.0, ahead: Duration::ZERO, queued: 0 }) };
 }
 
 fn elapsed() -> Duration {
@@ -73,6 +75,11 @@ pub(super) fn charge(work: Duration) -> Duration {
     turn.ahead += work.mul_f64(turn.slowness);
     TURN.set(turn);
     turn.ahead
+}
+
+/// How long the current task has been ready while its thread was busy, in all.
+pub(super) fn time_in_queue() -> Ms {
+    TURN.get().queued
 }
 
 fn charge_piece() {
@@ -116,7 +123,9 @@ struct TaskEntry {
     /// `None` while it is polled.
     work: Option<(Task, Waker)>,
     thread: usize,
-    is_queued: bool,
+    ready_since: Option<Ms>,
+    /// See [`time_in_queue`].
+    queued: Ms,
 }
 
 struct ThreadState {
@@ -141,10 +150,10 @@ struct Threads {
 }
 
 impl Threads {
-    fn enqueue(&mut self, tasks: Vec<usize>) {
+    fn enqueue(&mut self, tasks: Vec<usize>, now: Ms) {
         for id in tasks {
-            if let Some(task) = self.tasks.get_mut(id).filter(|task| !task.is_queued) {
-                task.is_queued = true;
+            if let Some(task) = self.tasks.get_mut(id).filter(|task| task.ready_since.is_none()) {
+                task.ready_since = Some(now);
                 let thread = task.thread;
                 self.all[thread].ready.push_back(id);
                 self.list(thread);
@@ -167,7 +176,7 @@ impl Threads {
                 continue;
             }
             let late_wakes = std::mem::take(&mut thread.late_wakes);
-            self.enqueue(late_wakes);
+            self.enqueue(late_wakes, now);
             if let Some(task) = self.all[index].ready.pop_front() {
                 self.runnable.push_back(index);
                 return Some(task);
@@ -248,17 +257,18 @@ impl Scheduler {
             threads.runnable.push_back(thread);
         }
         loop {
-            threads.enqueue(self.woken.take());
+            threads.enqueue(self.woken.take(), ms(now));
             let Some(id) = threads.next_task(ms(now)) else {
                 return threads.busy.first().map(|(at, _)| *at);
             };
             let entry = &mut threads.tasks[id];
-            entry.is_queued = false;
+            entry.queued += ms(now) - entry.ready_since.take().unwrap();
+            let queued = entry.queued;
             let (index, (mut task, waker)) = (entry.thread, entry.work.take().unwrap());
             let ThreadState { role, slowness, busy_until, .. } = threads.all[index];
             drop(threads);
 
-            TURN.set(Turn { role, slowness, ahead: busy_until.saturating_sub(now) });
+            TURN.set(Turn { role, slowness, ahead: busy_until.saturating_sub(now), queued });
             let is_pending = task.as_mut().poll(&mut Context::from_waker(&waker)).is_pending();
             // What a task owns may start other tasks when it is dropped, so that happens without the lock.
             let is_kept = is_pending && !self.threads.lock().all[index].is_dead;
@@ -343,7 +353,8 @@ impl TaskRunner for SimulatedThread {
         let entry = threads.tasks.vacant_entry();
         let waker = Waker::from(Arc::new(TaskWaker(entry.key(), Arc::clone(woken))));
         woken.add(entry.key());
-        entry.insert(TaskEntry { work: Some((task, waker)), thread: self.index, is_queued: false });
+        let work = Some((task, waker));
+        entry.insert(TaskEntry { work, thread: self.index, ready_since: None, queued: 0 });
     }
 
     fn run_aside(&self, work: Box<dyn FnOnce() + Send>) {
@@ -377,4 +388,19 @@ fn a_thread_runs_its_tasks_one_after_the_other_and_beside_other_threads() {
         times
     });
     assert_eq!(times, [Some(0), Some(20), Some(0), Some(1020), None]);
+}
+
+#[test]
+fn a_task_is_in_the_queue_while_its_thread_is_busy_and_not_while_it_sleeps() {
+    let times = Scheduler::simulate(0, |outside| async move {
+        let thread = outside.scheduler.thread(Role::Other, 1.0);
+        let sleeper = thread.call(async {
+            sleep_ms(10).await;
+            sleep_ms(100).await;
+            (now_ms(), time_in_queue())
+        });
+        thread.call(async { charge(Duration::from_millis(30)) }).await;
+        sleeper.await
+    });
+    assert_eq!(times, Some((130, 20)));
 }

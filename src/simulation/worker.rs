@@ -5,7 +5,7 @@ use super::brokers::{BrokerSide, Link, LinkEnd, broker_at};
 use super::devices::Feed;
 use super::incidents::BAD_PASSWORD;
 use super::logins::{Answer, Login, NOT_AUTHORIZED, Refusal};
-use super::threads::{Ms, SimulatedThread, charge, now_ms, sleep_ms};
+use super::threads::{Ms, SimulatedThread, charge, now_ms, sleep_ms, time_in_queue};
 use super::world::{ClientSide, World};
 use parking_lot::Mutex;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,6 +19,7 @@ use tidegate_relay::relay::{
     AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
 };
 use tidegate_runtime::close_reason::CloseReason;
+use tidegate_tier::balance::WAIT_MAX;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_wire::mqtt::{Decoded, EarlyPacket, decode_connect};
@@ -92,9 +93,11 @@ impl Worker {
         if device.has_tls && self.world.setup.handshake > 0 {
             sleep_ms(fastrand::u32(..=self.world.setup.handshake)).await;
         }
+        let search_from = (now_ms(), time_in_queue());
         let dialer = SimulatedDialer {
             world: &self.world,
-            first_attempt_from: Mutex::new(self.pool.has_open_endpoint().then(now_ms)),
+            first_attempt_from: Mutex::new(self.pool.has_open_endpoint().then_some(search_from)),
+            paced_from: Mutex::default(),
             link: Link { began_at, ..Link::new(client.device, 0, self.process, connection.key()) },
         };
         let client_end = async {
@@ -172,14 +175,18 @@ impl Worker {
 
 struct SimulatedDialer<'a> {
     world: &'a World,
-    /// When the search began, until its first attempt is over. `None` if the client had to wait for a broker anyway.
-    first_attempt_from: Mutex<Option<Ms>>,
+    /// When the search began, and its time in the queue by then, until its first attempt is over. `None` if the client had to wait
+    /// for a broker anyway.
+    first_attempt_from: Mutex<Option<(Ms, Ms)>>,
+    /// Since when it waits for its turn at a broker.
+    paced_from: Mutex<Option<Ms>>,
     /// The record of each attempt, without its broker.
     link: Link,
 }
 
 struct SimulatedLink {
     broker: usize,
+    paced: Ms,
     login: Option<Login>,
     /// From the CONNACK on.
     side: Option<BrokerSide>,
@@ -191,6 +198,10 @@ impl Dialer for SimulatedDialer<'_> {
     type Link = SimulatedLink;
 
     fn sleep_until(&self, at: Instant) -> impl Future<Output = ()> {
+        // Before an attempt, only the wait for a turn has this deadline.
+        if at == Instant::now() + WAIT_MAX {
+            self.paced_from.lock().get_or_insert_with(now_ms);
+        }
         sleep_until(at)
     }
 
@@ -199,13 +210,14 @@ impl Dialer for SimulatedDialer<'_> {
         endpoint: EndpointId,
         _: &mut Instant,
     ) -> Result<SimulatedLink, ConnectFailure> {
+        let paced = self.paced_from.lock().take().map_or(0, |from| now_ms() - from);
         sleep_ms(1).await;
         let broker = broker_at(endpoint);
         if self.world.brokers.lock().down.contains(&broker) {
             *self.first_attempt_from.lock() = None;
             return Err(ConnectFailure::Refused);
         }
-        Ok(SimulatedLink { broker, login: None, side: None, is_watched: None })
+        Ok(SimulatedLink { broker, paced, login: None, side: None, is_watched: None })
     }
 
     async fn upgrade(&self, _: &mut SimulatedLink, _: EndpointId) -> Result<(), ConnectFailure> {
@@ -213,8 +225,9 @@ impl Dialer for SimulatedDialer<'_> {
     }
 
     async fn exchange(&self, link: &mut SimulatedLink) -> Result<BrokerAnswer, AttemptFailure> {
-        let waited = self.first_attempt_from.lock().take().map_or(0, |from| now_ms() - from);
-        let record = Link { broker: link.broker, waited, ..self.link };
+        let since = |(began_at, queued)| (now_ms() - began_at, time_in_queue() - queued);
+        let (waited, queued) = self.first_attempt_from.lock().take().map_or((0, 0), since);
+        let record = Link { broker: link.broker, waited, queued, paced: link.paced, ..self.link };
         let login = link.login.get_or_insert_with(|| self.world.send_connect(record));
         let verdict = match login.answer().await {
             Answer::Accepted(side) => {
