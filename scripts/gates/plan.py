@@ -20,14 +20,14 @@ class Plan:
 
 PLAN = Plan(
     builds=[["shipped"], ["helpers"], ["dockerfile"]],
-    background=[["large", "firmware"], ["advisories", "conduct", "seeds", "oldest"]],
+    background=[["large", "firmware", "conduct"], ["advisories", "seeds", "oldest"]],
     waiting=[["names"], ["incidents", "libraries", "older", "split"], ["healthy", "everyday", "soak"]],
     one_by_one=[
         # They mostly wait, too. But their cgroup comes before all other work, and so stalls a neighbour whenever pods start.
         *("kubernetes", "kubernetes-ipv6"),
         *("acceptance", "timed", "demo", "devices", "resumption", "fresh-imports", "fresh-chains", "lookups", "properties", "training"),
-        *("compare", "closes", "separate", "fairness", "storm", "scale", "distance", "ports", "flood"),
-        # Last, because the background does not give way to containers.
-        *("containers", "compose", "memory"),
+        *("compare", "closes", "separate", "fairness", "storm", "scale", "distance", "ports"),
+        # Last, because the background does not give way to containers, and disturbs the microseconds that `flood` measures.
+        *("containers", "compose", "memory", "flood"),
     ],
 )
