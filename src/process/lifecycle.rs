@@ -11,7 +11,7 @@ use crate::running::tier::Tier;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_relay::relay::ConnectionRegistry;
-use tidegate_relay::wills::Wills;
+use tidegate_relay::wills::{Wills, is_just_lost};
 use tidegate_tier::closing::stop::Stop;
 use tidegate_tier::members::view::MemberState;
 use tokio::sync::watch;
@@ -132,9 +132,14 @@ impl Lifecycle {
     }
 
     /// Whether there are connections, or brokers' connections that are held for wills. An instance that is about to stop, too, may
-    /// still take a client back.
+    /// still take a client back, and one that has just fallen silent may have done so.
     fn is_needed(&self, others_serve: bool) -> bool {
-        self.open() > 0 || self.wills.held() > 0 && (others_serve || self.wills.awaits_verdict())
+        let may_be_back = || {
+            others_serve
+                || self.wills.awaits_verdict()
+                || self.tier.view().borrow().members.iter().any(is_just_lost)
+        };
+        self.open() > 0 || self.wills.held() > 0 && may_be_back()
     }
 
     fn enter(&self, phase: InstancePhase) {

@@ -95,6 +95,37 @@ fn a_will_waits_for_a_member_that_has_the_client_and_is_lost_in_a_stall() {
     });
 }
 
+/// Stops the first of two instances, and returns when it holds the will of the only device.
+async fn stop_with_a_hold(world: &Arc<World>) {
+    world.populate([(Device { absence: None, ..Device::with_will(0) }, Some(0))], 1).await;
+    let stopping = Arc::clone(world);
+    world.outside.spawn(async move { stopping.stop(0).await });
+    assert!(world.wait_until(30_000, || world.brokers.lock().links[0].was_held).await);
+}
+
+#[test]
+fn an_instance_that_stops_keeps_its_holds_while_the_only_other_one_stalls() {
+    Setup::new(1, 2, 2).run(|world| async move {
+        stop_with_a_hold(&world).await;
+        world.stall(1, 3000);
+        sleep_ms(4000).await;
+        assert!(world.losses.lock().iter().any(|loss| loss.observer == 0));
+        world.call_back(0, 1);
+        assert!(world.wait_until(1000, || world.running(Some(0)).is_empty()).await);
+        assert_eq!((world.closed(), wills(&world)), (1, 0));
+    });
+}
+
+#[test]
+fn an_instance_that_stops_waits_only_seconds_for_one_that_has_died() {
+    Setup::new(1, 2, 2).run(|world| async move {
+        stop_with_a_hold(&world).await;
+        world.kill(1);
+        assert!(world.wait_until(8000, || world.running(Some(0)).is_empty()).await);
+        assert_eq!(wills(&world), 1);
+    });
+}
+
 #[test]
 fn a_member_that_has_missed_the_end_of_many_holds_finds_the_next_few() {
     let settings = "goodbye.hold = '3s'".to_owned();

@@ -85,10 +85,14 @@ fn can_reply(member: &Member) -> bool {
         MemberState::Alive | MemberState::Leaving => {
             !member.is_deaf && !member.is_indirect && member.jobs().is_some()
         }
-        // It may only stall, and still have its clients.
-        MemberState::Lost => now() < member.since + PATIENCE,
+        MemberState::Lost => is_just_lost(member),
         MemberState::Indirect | MemberState::Gone => false,
     }
+}
+
+/// Whether wills still wait for a silent member. It may only stall, and have their clients.
+pub fn is_just_lost(member: &Member) -> bool {
+    member.state == MemberState::Lost && now() < member.since + PATIENCE
 }
 
 pub(super) type ClientScan = dyn Fn(&mut dyn FnMut(ClientKeys, Duration)) + Send + Sync;

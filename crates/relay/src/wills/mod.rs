@@ -29,6 +29,7 @@ pub use held::{
     BoxedPermit, BrokerTransport, HeldConnection, HeldSocket, LostMessages, SocketReader,
 };
 pub use link::{LinkSocket, SuccessorLink};
+pub use lookup::is_just_lost;
 pub use membership::Membership;
 pub use sealed::{ExportedWill, SealedWill};
 pub use settings::{HoldException, Settings};
