@@ -47,6 +47,14 @@ class Period:
     end: float = math.inf
 
 
+def silent_since(periods: Sequence[Period], broker: int, at: float) -> float:
+    """Returns when the silence that a broker has at this time began. Faults that overlap are one silence. `periods` is by beginning."""
+    for period in reversed(periods):
+        if (period.effect, period.victim) == (Effect.BROKER_SILENT, broker) and period.begin <= at <= period.end:
+            at = period.begin
+    return at
+
+
 class Occupied(Exception):
     """Another fault has all that this one could use."""
 
@@ -61,6 +69,7 @@ class Faults:
     def __init__(self, site: Site[Tidegate]) -> None:
         self.periods: list[Period] = []
         self.violations: list[str] = []
+        self._cuts: list[Period] = []
         self._site, self._tier = site, site.tier
         self._occupied: set[tuple[str, int]] = set()
 
@@ -124,24 +133,13 @@ class Faults:
             await asyncio.sleep(seconds + 0.1)
 
     async def cut_broker(self, rng: random.Random) -> None:
-        async with self._broker(rng, "is cut off") as broker, self._effect(Effect.BROKER_SILENT, broker):
-            seconds = rng.uniform(1, 6)
-            async with firewall.filtering(*firewall.cut_broker(self._tier.endpoints[broker].host)):
-                await asyncio.sleep(seconds)
-            # TCP doubles its pauses, so it may stay silent for as long again.
-            await asyncio.sleep(seconds + 0.5)
+        async with self._broker(rng, "is cut off") as broker:
+            await self._cut_off([broker], rng.uniform(1, 6))
 
     async def cut_pool(self, rng: random.Random) -> None:
         """Unlike with `fallback`, the connected clients are closed, so they all go to the spare pool and have to be brought back."""
-        async with self._occupy(rng, "pool", [0], "is cut off"), contextlib.AsyncExitStack() as effects:
-            rules = []
-            for broker in self._main_brokers():
-                await effects.enter_async_context(self._effect(Effect.BROKER_SILENT, broker))
-                rules += firewall.cut_broker(self._tier.endpoints[broker].host)
-            seconds = rng.uniform(3, 7)
-            async with firewall.filtering(*rules):
-                await asyncio.sleep(seconds)
-            await asyncio.sleep(seconds + 0.5)
+        async with self._occupy(rng, "pool", [0], "is cut off"):
+            await self._cut_off(self._main_brokers(), rng.uniform(3, 7))
 
     async def fallback(self, rng: random.Random) -> None:
         async with self._occupy(rng, "pool", [0], "accepts no connection"), self._effect(Effect.CLOSES):
@@ -211,6 +209,18 @@ class Faults:
         for client in rng.sample(connected, min(3, len(connected))):
             _log(f"client {client.id} dies")
             client.leave(is_orderly=False)
+
+    async def _cut_off(self, brokers: Sequence[int], seconds: float) -> None:
+        """Returns when each connection has sent again. TCP doubles its pauses, so that takes as long as the brokers have been silent."""
+        cuts = {broker: Period(Effect.BROKER_SILENT, broker, time.monotonic()) for broker in brokers}
+        self.periods += cuts.values()
+        self._cuts += cuts.values()
+        async with firewall.filtering(*(rule for each in brokers for rule in firewall.cut_broker(self._tier.endpoints[each].host))):
+            await asyncio.sleep(seconds)
+        now = time.monotonic()
+        for broker, cut in cuts.items():
+            cut.end = now + (now - silent_since(self._cuts, broker, now)) + 0.5
+        await asyncio.sleep(max(cut.end for cut in cuts.values()) - now)
 
     def _main_brokers(self) -> list[int]:
         return [broker for broker, endpoint in enumerate(self._tier.endpoints) if endpoint.pool != SPARE_POOL]

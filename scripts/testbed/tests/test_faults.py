@@ -1,0 +1,13 @@
+"""How long the faults of the nemesis last."""
+
+from ..faults import Effect, Period, silent_since
+
+
+def test_cuts_that_overlap_are_one_silence():
+    periods = [Period(Effect.BROKER_SILENT, 0, *times) for times in ((1, 5), (10, 21), (20, 24), (23,))]
+    assert silent_since(periods, 0, 25) == 10
+
+
+def test_other_brokers_and_other_faults_lengthen_no_silence():
+    periods = [Period(Effect.BROKER_SILENT, 1, 10), Period(Effect.INSTANCE_CUT_OFF, 0, 12), Period(Effect.BROKER_SILENT, 0, 20)]
+    assert silent_since(periods, 0, 25) == 20
