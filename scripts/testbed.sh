@@ -30,7 +30,7 @@ command_acceptance() {
         nft=nftables setpriv=util-linux "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime"
     if [[ " $* " != *" --quick "* ]]; then
         case $tests in . | test_websocket.py*) need chromium=chromium node=nodejs /usr/share/nodejs/mqtt=node-mqtt ;; esac
-        case $tests in . | test_floating_address.py*) need keepalived=keepalived curl=curl sysctl=procps ;; esac
+        case $tests in . | test_floating_address.py*) need keepalived=keepalived curl=curl sysctl=procps && need_newer_keepalived ;; esac
     fi
     need_python
 
@@ -410,6 +410,16 @@ command_storm() {
 # Exercises a binary that counts its branches, for the guided build. scripts/release.sh runs it.
 command_train() {
     launch_under_load bench.training "$@"
+}
+
+# Unpacks keepalived 2.3 of Debian 13, with its own C library. If that fails, its tests are skipped.
+need_newer_keepalived() {
+    local root=$TIDEGATE_TOOLS/debian-13
+    [ ! -d "$root" ] || return 0
+    need mmdebstrap=mmdebstrap
+    printf 'unpacking into %s: keepalived\n' "$root"
+    rm -rf "$root.unfinished"
+    if mmdebstrap --quiet --variant=extract --include=keepalived trixie "$root.unfinished"; then mv "$root.unfinished" "$root"; fi
 }
 
 prepare_containers() {

@@ -1,10 +1,12 @@
 """A virtual IP by the steps of docs/name.md: the files of `init` and deploy/keepalived, under connected devices with wills."""
 
 import asyncio
+import os
 import re
 import shutil
 import signal
 import time
+from pathlib import Path
 
 import pytest
 
@@ -12,7 +14,7 @@ from ..process import call, run
 from ..stream import TLS_CONTEXT, Target
 from ..subscribers import Subscribers
 from .bed import REPOSITORY, eventually, throughout
-from .manual import BROKERS, INSTANCES, example, init_tier, ip, start_tier, until_served
+from .manual import BROKERS, INSTANCES, Host, example, init_tier, ip, start_tier, until_served
 
 pytestmark = [pytest.mark.full, pytest.mark.timed]
 
@@ -26,6 +28,8 @@ class Site:
     def __init__(self, bed, hosts, broker, devices):
         self._bed, self.hosts, self.broker, self.devices = bed, hosts, broker, devices
         self._keepaliveds = []
+        self.keepalived = ["keepalived"]
+        self.recipe = (REPOSITORY / "deploy/keepalived/keepalived.conf").read_text()
 
     async def start(self):
         """Returns the host that has the virtual IP, once the devices are connected to it."""
@@ -38,12 +42,11 @@ class Site:
 
     async def _start_keepalived(self, host):
         swapped = {INSTANCES[0]: host.address, host.address: INSTANCES[0]}
-        text = (REPOSITORY / "deploy/keepalived/keepalived.conf").read_text()
         # Programs that the machine lacks are among the unpacked ones.
-        text = re.sub(r"/(?:usr/bin|sbin)/(\w+)", lambda found: shutil.which(found[0]) or shutil.which(found[1]), text)
+        text = re.sub(r"/(?:usr/bin|sbin)/(\w+)", lambda found: shutil.which(found[0]) or shutil.which(found[1]), self.recipe)
         file = self._bed.write(f"{host.address}.conf", re.sub(r"10\.0\.0\.\d+", lambda found: swapped.get(found[0], found[0]), text))
         options = ["--dont-fork", "--log-console", "--vrrp", f"--use-file={file}", f"--pid={file}.pid", f"--vrrp_pid={file}.vrrp"]
-        keepalived = self._bed.start(f"keepalived-{host.address}", *host.enter, "keepalived", *options)
+        keepalived = self._bed.start(f"keepalived-{host.address}", *host.enter, *self.keepalived, *options)
         self._keepaliveds.append(keepalived)
         await eventually(keepalived.output, lambda log: "VRRP_Script(ready) succeeded" in log)
         await self.holder()
@@ -63,6 +66,23 @@ class Site:
         await eventually(lambda: self.devices.connects, lambda count: count == 2 * DEVICES, within_s)
         print(f"all devices are back after {time.monotonic() - began:.1f} s")
         await until_served(self.devices)
+
+
+def keepalived_of_debian_13() -> list[str]:
+    """Returns the command of the one that scripts/testbed.sh has unpacked. It only runs with its own loader and libraries."""
+    root = Path(os.environ["TIDEGATE_TOOLS"], "debian-13")
+    loader = next(root.glob("usr/lib/*-linux-gnu/ld-linux-*"), None)
+    if loader is None:
+        pytest.skip("mmdebstrap could not unpack keepalived of Debian 13")
+    # It reads the options of its build from /etc/keepalived, which this machine may lack.
+    with_its_files = ["unshare", "--mount", "sh", "-c", 'mount -t overlay -o "lowerdir=/etc:$0" unpacked /etc && exec "$@"']
+    return [*with_its_files, str(root / "etc"), str(loader), "--library-path", str(loader.parent), str(root / "usr/sbin/keepalived")]
+
+
+async def has_route(host: Host) -> bool:
+    """Runs the check that the manual gives."""
+    (check,) = re.findall(r"`(ip route show [^`]*)`", (REPOSITORY / "docs/name.md").read_text())
+    return bool((await run(*host.enter, *check.split())).strip())
 
 
 @pytest.fixture
@@ -89,6 +109,24 @@ async def test_a_graceful_shutdown_moves_all_devices_without_a_will(site):
     await until_served(site.devices)
     assert site.devices.connects == 2 * DEVICES
     assert site.devices.wills == 0
+
+
+@pytest.mark.parametrize("script_user", ["nobody", "root"])
+@pytest.mark.parametrize("source", ["this machine", "Debian 13"])
+async def test_each_keepalived_adds_the_route_and_runs_the_health_check(site: Site, source: str, script_user: str) -> None:
+    if source == "Debian 13":
+        site.keepalived = keepalived_of_debian_13()
+    site.recipe = site.recipe.replace("script_user nobody", f"script_user {script_user}")
+    holder = await site.start()
+    assert [await has_route(host) for host in site.hosts] == [True] * len(site.hosts)
+    holder.instance.kill()
+    await site.until_reconnected(FAILOVER_S + RECONNECT_S)
+
+
+async def test_the_manuals_check_notices_a_missing_route_also_on_the_holder(site: Site) -> None:
+    site.recipe = re.sub(r"startup_script .*", "", site.recipe)
+    await site.start()
+    assert [await has_route(host) for host in site.hosts] == [False] * len(site.hosts)
 
 
 async def test_closes_reach_the_devices_after_the_address_has_moved(site):
