@@ -73,8 +73,8 @@ certificate() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=localhost -set_serial "$1" \
         -addext 'subjectAltName=DNS:localhost' -keyout "$state/server.key" -out "$state/server.crt" 2>/dev/null
     chmod 0640 "$state/server.key" "$state/server.crt"
-    docker cp --quiet "$state/server.key" "$box:/etc/tidegate/server.key"
-    docker cp --quiet "$state/server.crt" "$box:/etc/tidegate/server.crt"
+    docker cp "$state/server.key" "$box:/etc/tidegate/server.key"
+    docker cp "$state/server.crt" "$box:/etc/tidegate/server.crt"
     within chgrp tidegate-keys /etc/tidegate/server.key /etc/tidegate/server.crt
 }
 # clients CONTAINER WHAT COMMAND...: runs the command while fifty clients a second connect. They begin 0.5 s before it and
@@ -144,7 +144,7 @@ wait_until "systemd is running" within systemctl is-system-running
 within systemctl start mosquitto
 
 step "install: the service is neither enabled nor started, all files belong to root"
-docker cp --quiet "$package" "$box:/tidegate.deb"
+docker cp "$package" "$box:/tidegate.deb"
 within dpkg --install /tidegate.deb >"$state/log" 2>&1 || { cat "$state/log" >&2 && fail "dpkg --install"; }
 within sh -c 'systemctl is-enabled tidegate || systemctl is-active tidegate' >/dev/null && fail "enabled or started by the installation"
 within tidegate check -c /etc/tidegate/tidegate.toml >/dev/null || fail "the packaged configuration is invalid"
@@ -192,8 +192,8 @@ endpoints = ["127.0.0.1:1883"]
 health = { probe = "mqtt", interval = "500ms" }
 TOML
 chmod 0644 "$state/tidegate.toml"
-docker cp --quiet "$state/tidegate.toml" "$box:/etc/tidegate/tidegate.toml"
-docker cp --quiet scripts/testbed "$box:/testbed"
+docker cp "$state/tidegate.toml" "$box:/etc/tidegate/tidegate.toml"
+docker cp scripts/testbed "$box:/testbed"
 within systemctl enable --quiet --now tidegate
 wait_until "ready" within tidegate status
 within tidegate status
@@ -360,9 +360,9 @@ if [ -n "$released" ]; then
     mkdir "$state/released"
     git archive "$("$released" version | sed 's/.*commit \(.*\))/\1/')" | tar --extract --directory "$state/released"
     "$state/released/scripts/build-deb.sh" --binary "$(realpath "$released")" --out "$state/released" >/dev/null
-    docker cp --quiet "$state"/released/*.deb "$box:/released.deb"
+    docker cp "$state"/released/*.deb "$box:/released.deb"
     within dpkg --install /released.deb >/dev/null
-    docker cp --quiet "$state/tidegate.toml" "$box:/etc/tidegate/tidegate.toml"
+    docker cp "$state/tidegate.toml" "$box:/etc/tidegate/tidegate.toml"
     within systemctl enable --quiet --now tidegate
     wait_until "the last release" runs /released.deb
     within tidegate ban 192.0.2.1 >/dev/null
@@ -398,11 +398,11 @@ endpoints = ["127.0.0.1:1883"]
 TOML
 chmod 0644 "$state/container.toml"
 docker run --detach --name "$pod" --network none "$image" mosquitto >/dev/null
-docker cp --quiet scripts/testbed "$pod:/testbed"
+docker cp scripts/testbed "$pod:/testbed"
 # container NAME: starts a container and waits until its instance is ready.
 container() {
     docker create --name "$pod-$1" --network "container:$pod" --volume "$pod:/run/tidegate" tidegate:test-package >/dev/null
-    docker cp --quiet "$state/container.toml" "$pod-$1:/etc/tidegate/tidegate.toml"
+    docker cp "$state/container.toml" "$pod-$1:/etc/tidegate/tidegate.toml"
     docker start "$pod-$1" >/dev/null
     wait_until "the $1 container" sh -c "docker logs $pod-$1 2>&1 | grep -q ' started instance'"
 }
