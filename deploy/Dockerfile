@@ -1,4 +1,4 @@
-# The image of tidegate: a static binary, CA certificates and a default configuration, without a base image.
+# The image of tidegate: a static binary, CA certificates, licences and a default configuration, without a base image.
 #
 # Built by scripts/build-image.sh, which compiles the binary and lays out the folder that is the build context here;
 # that folder only holds these files, so no .dockerignore is needed. The Dockerfile in the root repeats the settings below.

@@ -61,7 +61,11 @@ install -D -m 0644 deploy/systemd/tidegate.service "$root/lib/systemd/system/tid
 # README, manual, examples, alert rules and the dashboard.
 documents=$root/usr/share/doc/tidegate
 python3 scripts/package/package-files.py "$documents"
-cp "$documents/LICENSE" "$documents/copyright"
+python3 scripts/package/licenses.py "$documents/licenses" ${rust_target:+"$rust_target"}
+{
+    printf 'The licences of the libraries in tidegate are in /usr/share/doc/tidegate/licenses. Its own licence follows.\n\n'
+    cat LICENSE
+} >"$documents/copyright"
 chmod -R u=rwX,go=rX "$documents"
 
 mkdir "$root/DEBIAN"

@@ -2,8 +2,9 @@
 # Builds all files of a release: ./scripts/release.sh [--guided | --unguided] [--arm64] [--binary FILE] [--out FOLDER]
 #
 # These are a tarball with a static binary, the Debian package, the image, the Helm chart, a bill of materials and checksums. The
-# version comes from Cargo.toml. --binary uses an existing binary; if it is not static, it needs the libraries of this host.
-# --arm64 builds for that on another host, without the image. Rust needs the target aarch64-unknown-linux-gnu for it.
+# first three contain the licences of the libraries. The version comes from Cargo.toml.
+# --binary uses an existing binary; if it is not static, it needs the libraries of this host.
+# --arm64 builds for that on another host. That needs the Rust target aarch64-unknown-linux-gnu, or micromamba.
 # The build is profile-guided where the toolchain can do that, and then has to pass the untimed acceptance tests. With --guided, the script
 # fails where it cannot. --unguided takes a third of the time.
 # The first and the last line say whether the release gate, scripts/test.sh --release, has passed on this commit.
@@ -26,7 +27,7 @@ while [ $# -gt 0 ]; do
     --unguided) guidance=off && shift ;;
     --binary) binary=$2 && shift 2 ;;
     --out) out=$2 && shift 2 ;;
-    *) sed -n 2,9p "$0" >&2 && exit 64 ;;
+    *) sed -n 2,10p "$0" >&2 && exit 64 ;;
     esac
 done
 need python3=python3 dpkg-deb=dpkg objdump=binutils
@@ -70,16 +71,20 @@ for shell in bash zsh fish; do
     "${emulator[@]}" "$binary" completions "$shell" >"$root/completions/tidegate.$shell"
 done
 python3 scripts/package/package-files.py "$root"
+python3 scripts/package/licenses.py "$root/licenses" ${rust_target:+"$rust_target"}
 tar --create --gzip --owner 0 --group 0 --file "$out/$name.tar.gz" --directory "$stage" "$name"
 
 # A chart's package is a tarball of its folder. The alerts and the dashboard in it are links.
 tar --create --gzip --owner 0 --group 0 --dereference --file "$out/tidegate-$version.tgz" --directory deploy/helm tidegate
 
 ./scripts/build-deb.sh --binary "$binary" --out "$out"
-python3 scripts/package/sbom.py "$binary" ${rust_target:+"$rust_target"} >"$out/$name.cdx.json"
-if [ "${#emulator[@]}" -eq 0 ] && engine_for "the image of a release"; then
-    ./scripts/build-image.sh --binary "$binary" --tag "tidegate:$version"
-    docker save --output "$out/tidegate-$version-image.tar" "tidegate:$version"
+python3 scripts/package/sbom.py "$root/tidegate" ${rust_target:+"$rust_target"} >"$out/$name.cdx.json"
+if engine_for "the image of a release"; then
+    # An image for another processor must not replace the one that runs here.
+    variant=$version${rust_target:+-$debian_architecture}
+    ./scripts/build-image.sh --binary "$binary" --tag "tidegate:$variant"
+    # With --output, only its owner could read the file.
+    docker save "tidegate:$variant" >"$out/tidegate-$variant-image.tar"
 fi
 cd "$out"
 sha256sum -- tidegate[-_]"$version"* >SHA256SUMS

@@ -19,14 +19,14 @@ class Plan:
 
 
 PLAN = Plan(
-    builds=[["shipped"], ["helpers"], ["dockerfile"]],
+    builds=[["shipped", "shipped-arm64"], ["helpers"], ["dockerfile"]],
     background=[["large", "firmware", "conduct"], ["advisories", "seeds", "oldest"]],
     waiting=[["names"], ["incidents", "libraries", "older", "split"], ["healthy", "everyday", "soak"]],
     one_by_one=[
         # They mostly wait, too. But their cgroup comes before all other work, and so stalls a neighbour whenever pods start.
         *("kubernetes", "kubernetes-ipv6"),
         *("acceptance", "timed", "demo", "devices", "resumption", "fresh-imports", "fresh-chains", "lookups", "properties", "training"),
-        *("compare", "closes", "separate", "fairness", "storm", "scale", "distance", "ports"),
+        *("compare", "closes", "separate", "fairness", "storm", "scale", "distance", "ports", "arm64"),
         # Last, because the background does not give way to containers, and disturbs the microseconds that `flood` measures.
         *("containers", "compose", "memory", "flood"),
     ],

@@ -60,6 +60,24 @@ requires() {
 
 run_shipped() { build_shipped; }
 
+run_shipped-arm64() {
+    can_build_for_arm64 || return 0
+    arm64_binary
+}
+
+can_build_for_arm64() {
+    [ -d "$(rustc --print target-libdir --target aarch64-unknown-linux-gnu)" ] ||
+        requires "micromamba, or: rustup target add aarch64-unknown-linux-gnu" command -v micromamba
+}
+
+# Prints the path of the binary that ships for arm64. TIDEGATE_ARM64 replaces its build.
+arm64_binary() (
+    [ -z "${TIDEGATE_ARM64-}" ] || exec realpath "$TIDEGATE_ARM64"
+    # shellcheck source=scripts/package/architecture.sh
+    . scripts/package/architecture.sh
+    TIDEGATE_ARCHITECTURE=aarch64 choose_architecture && build_shipped "$rust_target"
+)
+
 run_helpers() {
     run_tools
     run_build
@@ -163,6 +181,14 @@ run_split() {
 run_timed() {
     run_build
     in_real_time cargo test "${BUILD[@]}" --workspace --lib --test it --quiet --no-fail-fast -- --ignored --test-threads "$((2 * $(nproc)))"
+}
+
+# Its release files, and a tier with TLS under qemu-user. An emulator cannot show faults of memory ordering.
+run_arm64() {
+    can_build_for_arm64 || return 0
+    local binary
+    binary=$(arm64_binary)
+    in_real_time ./scripts/package/test-release.sh --arm64 --binary "$binary"
 }
 
 run_demo() { in_real_time cargo demo --once; }
