@@ -13,10 +13,6 @@ jobs:
   gate:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
-    # .github/actions/prepare has the reasons.
-    container:
-      image: rust:1.95-bookworm
-      options: --privileged --init --cgroupns=host --volume /var/lib/docker
     steps:
       - uses: actions/checkout@v5
         with:
@@ -24,8 +20,8 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/prepare
-      - run: ./scripts/test.sh --release
-      - run: ./scripts/fuzz.sh 60
+      - run: .ci/in-debian.sh ./scripts/test.sh --release
+      - run: .ci/in-debian.sh ./scripts/fuzz.sh 60
         if: ${{ !cancelled() }}
       - uses: actions/upload-artifact@v4
         if: always()

@@ -1,13 +1,17 @@
-# The jobs run in a container of Debian, because the scripts unpack its packages. The image also fixes the compiler, on which the lints and
-# the counted instructions depend. It is privileged for the tests' network namespaces, and for a Docker engine of its own.
 name: prepare
-description: Provides what the scripts do not fetch themselves
+description: Prepares a runner for .ci/in-debian.sh
 
 runs:
   using: composite
   steps:
-    - uses: mamba-org/setup-micromamba@v2
-      with:
-        init-shell: none
-    - run: .ci/prepare-container.sh
+    # GitHub only promises 14 GB, which the builds and the unpacked programs can exceed.
+    - name: Make room
+      run: sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet /usr/share/swift
+      shell: bash
+    # Ubuntu denies them to all users but root, and some tests run as another user.
+    - name: Allow user namespaces
+      run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      shell: bash
+    - name: Build the image with Debian's programs
+      run: docker build --tag tidegate-ci .ci
       shell: bash
