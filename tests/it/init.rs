@@ -274,3 +274,26 @@ fn the_printed_name_server_table_completes_a_file() {
     assert_eq!(settings.bind, ["192.0.2.5:53".parse().unwrap()]);
     assert_eq!(settings.name_servers.len(), 2);
 }
+
+#[test]
+fn secrets_alone_are_written_once_and_never_completed() {
+    let folder = Folder::new();
+    let secrets = folder.path().join("secrets");
+    let run = || init(&folder, "secrets", "--secrets-only --name tidegate");
+    assert_eq!(run().0, Some(0));
+    let written = contents(&secrets);
+    let names = ["admin.token", "ca.crt", "gossip.keys", "read.token", "server.crt", "server.key"];
+    assert!(written.keys().eq(names), "{:?}", written.keys());
+
+    let (code, output, _) = run();
+    assert_eq!(code, Some(0));
+    assert!(output.starts_with("Kept in secrets: "), "{output}");
+    assert_eq!(contents(&secrets), written);
+
+    // A new key would not fit the certificate.
+    fs::remove_file(secrets.join("server.key")).unwrap();
+    let (code, _, error) = run();
+    assert_ne!(code, Some(0));
+    assert!(error.contains("nothing was written"), "{error}");
+    assert!(!secrets.join("server.key").exists());
+}

@@ -21,6 +21,10 @@ impl NewFile {
     pub(super) fn secret(name: &str, content: String) -> Self {
         Self { name: name.to_owned(), content, mode: 0o600 }
     }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
 }
 
 /// Creates the folder if it is missing. After an error, all that was created is removed again.

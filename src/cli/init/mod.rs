@@ -29,7 +29,8 @@ pub(super) struct InitArgs {
     #[arg(value_name = "DIR")]
     folder: PathBuf,
     /// A DNS name with the addresses of all brokers, or each broker, separated by commas
-    #[arg(long, value_name = "NAME:PORT", required = true, value_delimiter = ',')]
+    #[arg(long, value_name = "NAME:PORT", value_delimiter = ',')]
+    #[arg(required_unless_present = "secrets_only")]
     brokers: Vec<BrokerAddress>,
     /// The IP address or host name of each instance, separated by commas [default: one instance on this host]
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
@@ -40,12 +41,26 @@ pub(super) struct InitArgs {
     /// The brokers are EMQX nodes: use their API for health checks; settings that need a change in EMQX are commented out
     #[arg(long)]
     emqx: bool,
+    /// Add this number to each default port, for a tier beside programs that use those ports
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    #[arg(value_parser = clap::value_parser!(u16).range(..=i64::from(plan::PORT_OFFSET_MAX)))]
+    port_offset: u16,
+    /// Write only keys, tokens and the test certificate; succeeds without a change if DIR has all of them
+    #[arg(long, conflicts_with_all = ["brokers", "emqx", "port_offset"])]
+    secrets_only: bool,
 }
 
 pub(super) fn init(args: &InitArgs) -> Result<(), CliError> {
-    let plan = TierPlan::new(&args.tier, &args.brokers, plan::is_in_use)
+    if args.secrets_only {
+        return init_secrets(args);
+    }
+    let plan = TierPlan::new(&args.tier, &args.brokers, args.port_offset, plan::is_in_use)
         .map_err(|error| CliError::Refused(vec![format!("tidegate: --tier: {error}")]))?;
-    let files = files(args, &plan)?;
+    let mut files = secrets(args)?;
+    files.extend(plan.instances.iter().map(|instance| {
+        let text = configuration::text(&plan, instance, &args.brokers, args.emqx);
+        NewFile::public(&instance.file(), text)
+    }));
     folder::write_all(&args.folder, &files).context("nothing was written")?;
     // "." and ".." have no name under which a copy would arrive.
     let resolved = args.folder.canonicalize().context("cannot resolve the folder")?;
@@ -57,10 +72,25 @@ pub(super) fn init(args: &InitArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-fn files(args: &InitArgs, plan: &TierPlan) -> anyhow::Result<Vec<NewFile>> {
+/// Compose runs this at each start, in an image that has no shell to look for the files first.
+fn init_secrets(args: &InitArgs) -> Result<(), CliError> {
+    let files = secrets(args)?;
+    let names = files.iter().map(NewFile::name).collect::<Vec<_>>().join(", ");
+    let shown = args.folder.display();
+    if files.iter().all(|file| args.folder.join(file.name()).is_file()) {
+        print_line(&format!("Kept in {shown}: {names}"))?;
+    } else {
+        folder::write_all(&args.folder, &files).context("nothing was written")?;
+        print_line(&format!("Written to {shown}: {names}"))?;
+    }
+    Ok(())
+}
+
+fn secrets(args: &InitArgs) -> anyhow::Result<Vec<NewFile>> {
     let mut names: Vec<_> = args.name.iter().cloned().collect();
-    names.extend(plan.instances.iter().map(|instance| instance.host.to_string()));
+    names.extend(args.tier.iter().map(HostAddress::to_string));
     if args.tier.is_empty() {
+        names.push(HostAddress::LOOPBACK.to_string());
         names.push("localhost".to_owned());
         names.extend(host::dns_name(&System.host_name()).ok().filter(|name| name != "localhost"));
     }
@@ -80,9 +110,5 @@ fn files(args: &InitArgs, plan: &TierPlan) -> anyhow::Result<Vec<NewFile>> {
         files.push(NewFile::secret("probe.password", format!("{}\n", random()?.expose())));
         files.push(NewFile::secret("emqx.token", format!("tidegate:{}\n", random()?.expose())));
     }
-    files.extend(plan.instances.iter().map(|instance| {
-        let text = configuration::text(plan, instance, &args.brokers, args.emqx);
-        NewFile::public(&instance.file(), text)
-    }));
     Ok(files)
 }

@@ -1,7 +1,7 @@
 //! Decides the names, addresses and ports of the instances.
 //!
 //! An instance listens on the address that it was given, so that several can share a host. With a host name, or without `--tier`, it listens
-//! on all IPv4 addresses. Each port is the first one from its default that is free for all instances.
+//! on all IPv4 addresses. Each port is the first one from its default, plus the offset, that is free for all instances.
 
 use super::host::{BrokerAddress, HostAddress};
 use socket2::{Domain, Socket, Type};
@@ -33,7 +33,7 @@ pub(super) enum PortUse {
 impl PortUse {
     pub(super) const ALL: [Self; 4] = [Self::Mqtt, Self::Tls, Self::Admin, Self::Gossip];
 
-    pub(super) const fn default_port(self) -> u16 {
+    const fn default_port(self) -> u16 {
         match self {
             Self::Mqtt => 1883,
             Self::Tls => 8883,
@@ -45,6 +45,9 @@ impl PortUse {
 
 /// How many ports are tried. The ranges of two uses do not overlap.
 const PORTS_TRIED: u16 = 100;
+
+/// The largest `--port-offset`, with which all ports that are tried still exist.
+pub(super) const PORT_OFFSET_MAX: u16 = u16::MAX - PortUse::Admin.default_port() - PORTS_TRIED;
 
 #[derive(Debug)]
 pub(super) struct PlannedInstance {
@@ -90,6 +93,7 @@ pub(super) struct TierPlan {
     pub(super) instances: Vec<PlannedInstance>,
     /// In the order of [`PortUse::ALL`].
     ports: [u16; 4],
+    port_offset: u16,
 }
 
 impl TierPlan {
@@ -97,6 +101,7 @@ impl TierPlan {
     pub(super) fn new(
         tier: &[HostAddress],
         brokers: &[BrokerAddress],
+        port_offset: u16,
         is_in_use: impl Fn(PortUse, SocketAddr) -> bool,
     ) -> Result<Self, PlanError> {
         check(tier)?;
@@ -116,12 +121,17 @@ impl TierPlan {
                 matches!(instance.host, HostAddress::Ip(_)) && is_in_use(purpose, bind)
                     || brokers.iter().any(|broker| instance.collides(bind, broker))
             };
-            let first = purpose.default_port();
+            let first = purpose.default_port() + port_offset;
             *chosen = (first..first + PORTS_TRIED)
                 .find(|port| !instances.iter().any(|instance| is_taken(instance, *port)))
                 .ok_or(PlanError::NoPort(first))?;
         }
-        Ok(Self { instances, ports })
+        Ok(Self { instances, ports, port_offset })
+    }
+
+    /// The port that the instances have unless it is taken.
+    pub(super) const fn preferred_port(&self, purpose: PortUse) -> u16 {
+        purpose.default_port() + self.port_offset
     }
 
     pub(super) const fn port(&self, purpose: PortUse) -> u16 {
@@ -177,7 +187,7 @@ mod tests {
     fn plan(tier: &str, broker: &str, in_use: &[&str]) -> Result<TierPlan, PlanError> {
         let tier: Vec<_> = tier.split_terminator(',').map(|host| host.parse().unwrap()).collect();
         let is_in_use = |_, addr: SocketAddr| in_use.contains(&addr.to_string().as_str());
-        TierPlan::new(&tier, &[broker.parse().unwrap()], is_in_use)
+        TierPlan::new(&tier, &[broker.parse().unwrap()], 0, is_in_use)
     }
 
     #[test]
@@ -205,7 +215,16 @@ mod tests {
         ] {
             assert_eq!(plan(tier, broker, in_use).unwrap().ports, ports, "{tier} {broker}");
         }
-        assert_eq!(TierPlan::new(&[], &[], |_, _| true).unwrap_err(), PlanError::NoPort(1883));
+        assert_eq!(TierPlan::new(&[], &[], 0, |_, _| true).unwrap_err(), PlanError::NoPort(1883));
+    }
+
+    #[test]
+    fn an_offset_moves_all_ports() {
+        let plan = TierPlan::new(&[], &[], 20_000, |_, addr| addr.port() == 29_090).unwrap();
+        assert_eq!(plan.ports, [21_883, 28_883, 29_091, 27_946]);
+        let admin_is_full = |purpose, _| purpose == PortUse::Admin;
+        let error = TierPlan::new(&[], &[], PORT_OFFSET_MAX, admin_is_full).unwrap_err();
+        assert_eq!(error, PlanError::NoPort(65_435));
     }
 
     #[test]

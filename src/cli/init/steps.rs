@@ -108,7 +108,7 @@ fn ports(plan: &TierPlan) -> String {
             PortUse::Admin => "tcp  status page, commands and metrics; no TLS, so keep it private",
             PortUse::Gossip => "udp  gossip, only between the instances",
         };
-        let (port, default) = (plan.port(purpose), purpose.default_port());
+        let (port, default) = (plan.port(purpose), plan.preferred_port(purpose));
         let moved = (port != default).then(|| format!(" ({default} is taken)"));
         writeln!(out, "  {port}/{what}{}", moved.unwrap_or_default()).ok();
     }
@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn other_hosts_get_a_copy_a_command_and_a_record() {
         let tier = ["fd00::5", "fd00::6"].map(|host| host.parse().unwrap());
-        let plan = TierPlan::new(&tier, &[], |_, addr| addr.port() == 9090).unwrap();
+        let plan = TierPlan::new(&tier, &[], 0, |_, addr| addr.port() == 9090).unwrap();
         for (given, here) in [("../tier/", "../tier"), (".", "/srv/tier")] {
             let folder = FolderNames::new(Path::new(given), Path::new("/srv/tier"));
             let text = next_steps(&plan, &folder, Some("mqtt.test"));
@@ -215,7 +215,7 @@ mod tests {
             ("10.0.0.5", "mqtt.a.test", None),
         ] {
             let tier: Vec<_> = tier.split(',').map(|host| host.parse().unwrap()).collect();
-            let text = name_server(&TierPlan::new(&tier, &[], |_, _| false).unwrap(), name);
+            let text = name_server(&TierPlan::new(&tier, &[], 0, |_, _| false).unwrap(), name);
             let lines = text.lines();
             let found: Vec<_> =
                 lines.filter_map(|line| line.strip_prefix("  name_servers = ")).collect();
