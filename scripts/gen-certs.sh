@@ -32,13 +32,15 @@ done
 # The name under which other containers reach the tier.
 names+=("DNS:tidegate")
 
+# LibreSSL, which is the openssl of macOS, would list the curve's parameters instead of its name. TLS libraries refuse such keys.
+new_key=(-newkey ec -pkeyopt ec_paramgen_curve:P-256 -pkeyopt ec_param_enc:named_curve -nodes)
 if [ ! -e ca.crt ]; then
-    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 -subj "/CN=tidegate example CA" \
+    openssl req -x509 "${new_key[@]}" -days 3650 -subj "/CN=tidegate example CA" \
         -addext "basicConstraints=critical,CA:TRUE" -addext "keyUsage=critical,keyCertSign,cRLSign" \
         -keyout ca.key -out ca.crt 2>/dev/null
 fi
 if [ ! -e server.crt ]; then
-    openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=${names[0]#*:}" \
+    openssl req -new "${new_key[@]}" -subj "/CN=${names[0]#*:}" \
         -keyout server.key -out server.csr 2>/dev/null
     # 825 days: Apple's clients refuse longer ones.
     openssl x509 -req -in server.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days 825 -out server.crt -extfile <(
@@ -51,8 +53,10 @@ fi
 [ -e gossip.keys ] || openssl rand -base64 32 >gossip.keys
 [ -e admin.token ] || openssl rand -hex 32 >admin.token
 if [ ! -e read.token ]; then
-    openssl rand -hex 32 >read.token
-    chmod --reference admin.token read.token
+    # The copy has the mode of admin.token.
+    cp -p admin.token read.token.new
+    openssl rand -hex 32 >read.token.new
+    mv read.token.new read.token
 fi
 # Compose cannot test whether a file exists, so compose.yaml only uses read.token if this variable names it.
 if [ "$folder" = deploy/secrets ] && ! grep -qs '^TIDEGATE_READ_TOKEN_NAME=' ../.env; then
@@ -62,4 +66,4 @@ chmod 0644 server.crt ca.crt
 # The containers read these files as user 65532. Other users of the host cannot open the folder. Only the owner can read the CA's key.
 [ "$for_containers" = no ] || chmod 0644 server.key gossip.keys admin.token read.token
 printf '%s: ' "$folder"
-openssl x509 -in server.crt -noout -ext subjectAltName | tail -n 1 | sed 's/^ *//'
+openssl x509 -in server.crt -noout -text | sed -n '/Subject Alternative Name/{n;s/^ *//p;}'

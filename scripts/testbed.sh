@@ -2,7 +2,6 @@
 # Runs a command of scripts/testbed: [TIDEGATE=path] scripts/testbed.sh COMMAND [ARGUMENT]...
 #
 # Without a command it lists them, and `help COMMAND` describes one. Without TIDEGATE, they build the binary.
-# scripts/bench.sh is a link to this file, and runs the command `bench`.
 set -euo pipefail
 # shellcheck source=scripts/testbed/launch.sh
 . "$(dirname "$0")/testbed/launch.sh"
@@ -451,7 +450,6 @@ list() {
     done
 }
 
-if [ "$(basename "$0")" = bench.sh ]; then set -- bench "$@"; fi
 action=run
 case ${1-} in help | --help | -h | --list) action=describe && shift ;; esac
 if [ $# -eq 0 ]; then

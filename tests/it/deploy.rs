@@ -1,4 +1,4 @@
-//! What `deploy/` assumes about the program: names of metrics, and messages to the service manager.
+//! What `deploy/` assumes about the program: names of metrics, and messages to the service manager. Also the files that are copies.
 
 use crate::running::install_program;
 use crate::support::certs::Folder;
@@ -230,6 +230,29 @@ fn headings(text: &str) -> BTreeSet<String> {
             .replace(' ', "-")
     };
     headings.map(anchor).collect()
+}
+
+/// Originals and their copies. Symbolic links would become short text files in a checkout on Windows.
+const COPIES: [(&str, &str); 4] = [
+    ("deploy/grafana/tidegate.json", "deploy/helm/tidegate/files/dashboard.json"),
+    ("deploy/prometheus/rules.yml", "deploy/helm/tidegate/files/rules.yml"),
+    ("crates/tier/clippy.toml", "crates/import/clippy.toml"),
+    ("crates/tier/clippy.toml", "crates/wire/clippy.toml"),
+];
+
+#[test]
+fn copies_equal_their_originals() {
+    for (original, copy) in COPIES {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(copy);
+        assert!(!path.is_symlink(), "{copy} is a symbolic link");
+        if read(copy) != read(original) {
+            assert!(
+                std::env::var_os("UPDATE").is_some(),
+                "{copy} differs from {original}; edit that one, and run UPDATE=1 cargo test --test it deploy::"
+            );
+            std::fs::write(path, read(original)).unwrap();
+        }
+    }
 }
 
 #[test]
