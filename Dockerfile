@@ -1,6 +1,6 @@
 # Builds the image from source, on a machine without Rust: docker build -t tidegate .
 #
-# The result is the image of deploy/Dockerfile, which explains its settings, but without the bill of materials.
+# The result is the image of deploy/Dockerfile, which explains its settings, but without the bill of materials and the licences.
 
 # Any image with Rust for glibc, a C compiler, make and CA certificates.
 ARG RUST_IMAGE=rust:1-bookworm

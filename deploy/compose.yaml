@@ -2,30 +2,48 @@
 #
 # Works with Compose 1.29 and with the plugin. There is no "version", because the plugin warns about it.
 
+x-emqx: &emqx
+  # From 5.9 on, EMQX needs a commercial licence to form a cluster.
+  image: "${EMQX_IMAGE:-emqx/emqx:5.8.9}"
+  healthcheck:
+    test: ["CMD", "/opt/emqx/bin/emqx", "ctl", "status"]
+    interval: 10s
+    timeout: 20s
+    retries: 6
+  restart: unless-stopped
+  ports:
+    - "127.0.0.1:18083-18092:18083"
+
+x-emqx-settings: &emqx-settings
+  EMQX_NAME: emqx
+  EMQX_CLUSTER__DISCOVERY_STRATEGY: static
+  EMQX_CLUSTER__STATIC__SEEDS: "[emqx@node1.emqx.internal,emqx@node2.emqx.internal,emqx@node3.emqx.internal]"
+  # The shared secret of the nodes. Set your own, although their ports are not published.
+  EMQX_NODE__COOKIE: "${EMQX_COOKIE:-only-for-trying-out}"
+  EMQX_DASHBOARD__DEFAULT_PASSWORD: "${EMQX_DASHBOARD_PASSWORD:-public}"
+  # With this, the EMQX listener only accepts connections from the tier.
+  EMQX_LISTENERS__TCP__DEFAULT__PROXY_PROTOCOL: "true"
+
 services:
+  # EMQX keeps its database under the node's name. By default that contains the address, which can change at each start. So each node is
+  # a service with a fixed name. The instances discover all of them by the name `emqx`.
   emqx:
-    # From 5.9 on, EMQX needs a commercial licence to form a cluster.
-    image: "${EMQX_IMAGE:-emqx/emqx:5.8.9}"
-    scale: 3
-    environment:
-      # With discovery by A records a node is called NAME@ADDRESS, with the same NAME on all.
-      EMQX_NAME: emqx
-      EMQX_CLUSTER__DISCOVERY_STRATEGY: dns
-      EMQX_CLUSTER__DNS__NAME: emqx
-      EMQX_CLUSTER__DNS__RECORD_TYPE: a
-      # The shared secret of the nodes. Set your own, although their ports are not published.
-      EMQX_NODE__COOKIE: "${EMQX_COOKIE:-only-for-trying-out}"
-      EMQX_DASHBOARD__DEFAULT_PASSWORD: "${EMQX_DASHBOARD_PASSWORD:-public}"
-      # With this, the EMQX listener only accepts connections from the tier.
-      EMQX_LISTENERS__TCP__DEFAULT__PROXY_PROTOCOL: "true"
-    healthcheck:
-      test: ["CMD", "/opt/emqx/bin/emqx", "ctl", "status"]
-      interval: 10s
-      timeout: 20s
-      retries: 6
-    restart: unless-stopped
-    ports:
-      - "127.0.0.1:18083-18092:18083"
+    <<: *emqx
+    # Makes Compose refuse --scale, which would start several nodes with one name.
+    container_name: "${COMPOSE_PROJECT_NAME:-deploy}-emqx"
+    environment: {<<: *emqx-settings, EMQX_HOST: node1.emqx.internal}
+    networks: {default: {aliases: [node1.emqx.internal]}}
+    volumes: ["emqx-1:/opt/emqx/data"]
+  emqx-2:
+    <<: *emqx
+    environment: {<<: *emqx-settings, EMQX_HOST: node2.emqx.internal}
+    networks: {default: {aliases: [emqx, node2.emqx.internal]}}
+    volumes: ["emqx-2:/opt/emqx/data"]
+  emqx-3:
+    <<: *emqx
+    environment: {<<: *emqx-settings, EMQX_HOST: node3.emqx.internal}
+    networks: {default: {aliases: [emqx, node3.emqx.internal]}}
+    volumes: ["emqx-3:/opt/emqx/data"]
 
   tidegate:
     image: "${TIDEGATE_IMAGE:-tidegate:latest}"
@@ -114,5 +132,8 @@ secrets:
   server.key: {file: ./secrets/server.key}
 
 volumes:
+  emqx-1: {}
+  emqx-2: {}
+  emqx-3: {}
   state: {}
   prometheus: {}

@@ -131,15 +131,17 @@ command_compare() {
     launch compare "$@"
 }
 
-# Runs scripts/compose.sh and deploy/compose.yaml through stops and deaths, with clients on the host. Needs a Docker engine.
+# Runs the test cluster and deploy/compose.yaml through stops and deaths, with clients on the host. Needs a Docker engine.
 #
-#   testbed.sh compose [PYTEST OPTION]...     COMPOSE is the command of another version of Compose
+#   testbed.sh compose [PYTEST OPTION]...     COMPOSE is the command of another version of Compose; COMPOSE_2 replaces `docker compose`
 command_compose() {
     prepare_containers
     find_programs
-    need prometheus=prometheus mosquitto_pub=mosquitto-clients
+    need prometheus=prometheus
     TIDEGATE=$(realpath "$(command -v "$TIDEGATE")")
-    build_images broker_image stand_in_images
+    find_compose_2
+    need mosquitto_pub=mosquitto-clients
+    build_images broker_image mosquitto_image emqx_image observer_images
     exec python3 -m pytest --verbose "$scripts_dir/testbed/containers/test_compose.py" "$@"
 }
 
@@ -170,13 +172,15 @@ command_distance() {
     launch distance "$@"
 }
 
-# Builds the Dockerfile on a base image with this machine's compilers, and starts the test cluster as a user without Rust.
+# Builds the Dockerfile on a base image with this machine's compilers, and starts the test cluster as a user who has only Docker.
 #
 #   testbed.sh dockerfile [PYTEST OPTION]...     needs Debian, Rust from rustup, and a Docker engine
 command_dockerfile() {
     prepare_containers
     (cd "$scripts_dir/.." && cargo fetch --locked)
-    build_images rust_image
+    find_compose_2
+    need mosquitto_pub=mosquitto-clients
+    build_images rust_image mosquitto_image
     exec python3 -m pytest --verbose "$scripts_dir/testbed/containers/test_dockerfile.py" "$@"
 }
 
@@ -433,6 +437,8 @@ prepare_containers() {
 build_images() (
     folder=$(mktemp -d)
     trap 'rm -rf "$folder"' EXIT
+    # Some images run as other users than root.
+    umask 022
     for build in "$@"; do "$build" "$folder"; done
 )
 

@@ -38,18 +38,18 @@ for wanted in 600 "644 --containers"; do
     [ "$modes" = "$1" ] || { echo "gen-certs.sh ${*:2}: keys have mode $modes and not $1" >&2 && exit 1; }
 done
 
-for files in "compose.yaml" "compose.yaml --profile observe" "compose.test.yaml" "compose.yaml --file deploy/compose.test.yaml"; do
+for files in compose.yaml "compose.yaml --file compose.emqx.yaml" deploy/compose.yaml "deploy/compose.yaml --profile observe" \
+    deploy/compose.test.yaml "deploy/compose.yaml --file deploy/compose.test.yaml"; do
     # shellcheck disable=SC2086 # Word splitting is intended.
-    docker-compose --file deploy/$files config --quiet
-    printf 'docker-compose %s: deploy/%s\n' "$(docker-compose version --short)" "$files"
+    docker-compose --file $files config --quiet
+    printf 'docker-compose %s: %s\n' "$(docker-compose version --short)" "$files"
     if docker compose version >/dev/null 2>&1; then
         # shellcheck disable=SC2086 # As above.
-        docker compose --file deploy/$files config --quiet
-        printf 'docker compose %s: deploy/%s\n' "$(docker compose version --short)" "$files"
+        docker compose --file $files config --quiet
+        printf 'docker compose %s: %s\n' "$(docker compose version --short)" "$files"
     fi
 done
 
 need_python scripts/deploy/requirements.txt
 python3 scripts/deploy/dashboard.py
-# Helm reports the chart's links to the alerts and the dashboard each time that it loads them.
-python3 scripts/deploy/check.py "$binary" "$TIDEGATE_TOOLS/venv/bin/kubectl" 2>&1 | grep -v 'found symbolic link in path'
+python3 scripts/deploy/check.py "$binary" "$TIDEGATE_TOOLS/venv/bin/kubectl"

@@ -6,6 +6,7 @@ validates the compose files with the Compose specification, and the configuratio
   check.py TIDEGATE KUBECTL     paths of the two programs
 """
 
+import json
 import pathlib
 import re
 import subprocess
@@ -326,8 +327,9 @@ def check_kustomize(tidegate, kubectl, folder, values):
 
 
 def check_compose(tidegate):
-    for file in ("compose.yaml", "compose.test.yaml"):
-        text = (ROOT / "deploy" / file).read_text()
+    for file in ("compose.yaml", "compose.emqx.yaml", "deploy/compose.yaml", "deploy/compose.test.yaml"):
+        # This parser does not know YAML's merge keys.
+        text = json.dumps(yaml.safe_load((ROOT / file).read_text()))
         # Replace variables by their defaults, as compose does.
         text = re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", text)
         # Both versions of compose accept a range of host ports for one container port, but this parser does not.
@@ -340,7 +342,7 @@ def check_compose(tidegate):
     for file in (
         "deploy/compose/tidegate.toml",
         "deploy/compose/entry.toml",
-        "deploy/compose-cluster/tidegate.toml",
+        "deploy/test-cluster/tidegate.toml",
         "deploy/image/tidegate.toml",
     ):
         # This host may have no route that gives it an address.

@@ -43,7 +43,7 @@ run_tools() {
 run_scripts() {
     need shellcheck=shellcheck
     need_python
-    find scripts .ci -type f \( -name '*.sh' -o -name run \) -print0 | xargs -0 shellcheck --external-sources --source-path=SCRIPTDIR
+    find scripts .ci deploy -type f \( -name '*.sh' -o -name run \) -print0 | xargs -0 shellcheck --external-sources --source-path=SCRIPTDIR
     ruff check --no-cache scripts
     ruff format --no-cache --check scripts
     # Most commands of the testbed take too long for this gate. At least their imports must work.

@@ -306,8 +306,10 @@ fn every_configuration_in_the_manual_is_accepted() {
     let folder = Folder::new();
     let authority = Authority::new();
     let identity = authority.listener(&["localhost"]);
-    std::fs::create_dir(folder.path().join("certs")).unwrap();
-    for name in ["server", "certs/other"] {
+    for name in ["certs", "secrets"] {
+        std::fs::create_dir(folder.path().join(name)).unwrap();
+    }
+    for name in ["server", "certs/other", "secrets/server"] {
         folder.write(&format!("{name}.crt"), &identity.cert_pem);
         folder.write(&format!("{name}.key"), &identity.key_pem);
     }
@@ -322,7 +324,9 @@ fn every_configuration_in_the_manual_is_accepted() {
     folder.write("emqx.token", "key:secret");
     folder.write("allow.cidr", "203.0.113.0/24\n");
     folder.write("deny.cidr", "198.51.100.7\n");
-    folder.write("gossip.keys", tidegate_gossip::generate_key().unwrap().expose());
+    for name in ["gossip.keys", "secrets/gossip.keys"] {
+        folder.write(name, tidegate_gossip::generate_key().unwrap().expose());
+    }
     let mut seen = 0;
     for page in pages() {
         for example in blocks(&read(&page), "toml") {

@@ -1,17 +1,25 @@
-"""The README's way from the binary to a tier with TLS, and the commands that `tidegate init` prints, with mosquitto and its clients."""
+"""The README's uses on a host, and the commands that `tidegate init` prints, with mosquitto and its clients.
+
+containers/test_compose.py has the use with Docker Compose.
+"""
 
 import asyncio
 import os
 import re
 import ssl
+from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 
+from ..guide import shell as bash
 from ..instance import binary
 from ..process import run
-from .bed import REPOSITORY, eventually
+from .bed import DNS, REPOSITORY, Bed, eventually, listens
 
 COMMANDS_MAX = 6
+# Beside 1883. A broker on the same host has them on all addresses.
+PORTS_OF_EMQX = (8883, 8083, 8084, 18083)
 
 
 @pytest.fixture
@@ -59,20 +67,91 @@ def commands(text):
     return re.findall(r"(?m)^ *((?:tidegate run|mosquitto_sub) .*)$", text)
 
 
-async def test_the_readme_leads_to_three_instances_with_tls_and_a_client(bed, shell):
-    section = (REPOSITORY / "README.md").read_text().split("\n### High availability with DNS round-robin\n")[1]
-    block = section.split("```sh\n")[1].split("```")[0]
-    lines = block.splitlines()
-    assert len(lines) <= COMMANDS_MAX
-    assert not re.search(r"&&|;|\|", block), "one command a line"
+def blocks(heading: str, language: str) -> list[str]:
+    section = (REPOSITORY / "README.md").read_text().split(f"\n### {heading}\n")[1].split("\n##")[0]
+    return re.findall(rf"(?s)```{language}\n(.*?)```", section)
 
-    steps, *_ = await play(shell, lines)
 
-    assert commands(steps) == commands(block)
-    url, token = re.search(r"TIDEGATE_ADMIN=(\S+) TIDEGATE_TOKEN_FILE=(\S+)", steps).groups()
-    tidegate = [binary(), "--admin", url, "--token-file", token]
-    await eventually(lambda: run(*tidegate, "members"), lambda table: table.count(" alive ") == 3)
-    assert " mqtts " in await run(*tidegate, "clients", "--wide")
+def steps_of(heading: str) -> list[list[str]]:
+    """Returns the commands of each block. A loop is one command."""
+    steps = [re.findall(r"(?m)^for (?s:.*?)^done.*|^.+", block) for block in blocks(heading, "sh")]
+    assert all(len(block) <= COMMANDS_MAX for block in steps)
+    assert not any(re.search(r"&&|;(?! do\n)|\|", step) for block in steps for step in block), "one command a line"
+    return steps
+
+
+class Reader:
+    """Types into one bash. It waits for conditions, where a person would take a moment."""
+
+    def __init__(self, shell: bash.Shell) -> None:
+        self._shell = shell
+
+    async def type(self, command: str) -> str:
+        status, lines = await self._shell.run(command)
+        assert status == 0, (command, lines)
+        return "\n".join(lines)
+
+    async def until(self, command: str, *patterns: str) -> None:
+        # The test has no terminal.
+        command = command.replace("tidegate top", "tidegate top --once")
+
+        def matches(result: tuple[int, list[str]]) -> bool:
+            return result[0] == 0 and all(re.search(pattern, "\n".join(result[1])) for pattern in patterns)
+
+        await eventually(lambda: self._shell.run(command), matches)
+
+    async def stop_all(self, command: str) -> None:
+        await self.type(command)
+        await self.until("echo running: $(jobs -r).", r"running: \.")
+
+
+@pytest.fixture(params=["alone", "beside_emqx"])
+async def reader(bed: Bed, has_namespace: bool, request: pytest.FixtureRequest) -> AsyncIterator[Reader]:
+    if not has_namespace:
+        pytest.skip("the README's ports need a network namespace")
+    if request.param == "alone":
+        await bed.mosquitto("127.0.0.1")
+    else:
+        await bed.mosquitto("0.0.0.0", settings=tuple(f"listener {port} 0.0.0.0" for port in PORTS_OF_EMQX))
+    own = ["--no-daemon", "--conf-file=/dev/null", f"--listen-address={DNS}", "--bind-interfaces", "--no-resolv", "--no-hosts"]
+    bed.start("dnsmasq", "dnsmasq", *own, "--local=/internal/", "--host-record=emqx.internal,tidegate.internal,127.0.0.1")
+    await eventually(lambda: listens(DNS, 53))
+    async with bash.shell(bed.folder, Path(os.path.realpath(binary())), bed.write("resolv.conf", f"nameserver {DNS}\n")) as shell:
+        yield Reader(shell)
+
+
+async def test_a_client_with_tls_fails_over_in_the_tier_of_the_readme(reader: Reader) -> None:
+    (*start, client), (export, crash, top, why, stop) = steps_of("High availability with DNS round-robin")
+    for command in (*start, export):
+        await reader.type(command)
+    await reader.until("tidegate members", r"(?s)( alive .*){3}")
+    await reader.type(client)
+    await reader.until("tidegate clients --wide", r"sensor .* lb-1 .* mqtts ")
+
+    await reader.type(crash)
+
+    await reader.until("tidegate clients --wide", r"sensor .* lb-2 .* mqtts ")
+    await reader.until(top, "lb-2", "lb-3")
+    await reader.until(why, "lb-2")
+    await reader.until("mosquitto_sub -t test -C 1 -W 5", "hello")
+    await reader.stop_all(stop)
+
+
+@pytest.mark.parametrize("names", ["as_written", "localhost"])
+async def test_the_configuration_of_the_readme_discovers_a_broker_and_serves_tls(bed: Bed, reader: Reader, names: str) -> None:
+    def named(text: str) -> str:
+        return re.sub(r"\w+\.internal", "localhost", text) if names == "localhost" else text
+
+    bed.write("tidegate.toml", named(*blocks("Brokers discovered by DNS", "toml")))
+    ((*start, client, top, stop),) = steps_of("Brokers discovered by DNS")
+    # The previous use has left these.
+    await reader.type("echo other >token && export TIDEGATE_ADMIN=http://127.0.0.3:29090 TIDEGATE_TOKEN_FILE=token")
+    for command in start:
+        await reader.type(named(command))
+
+    await reader.until(top, r"127\.0\.0\.1:1883 .* up ")
+    assert "received CONNACK (0)" in await reader.type(named(client))
+    await reader.stop_all(stop)
 
 
 async def test_one_instance_leaves_its_port_to_a_broker_on_the_same_host(bed, shell):

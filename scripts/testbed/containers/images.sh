@@ -15,32 +15,89 @@ find_compose() {
     fi
 }
 
-# scratch_image ROOT [COMMAND]...: turns the folder ROOT into the image tidegate-test-NAME, where NAME is the folder's name.
-scratch_image() {
-    local root=$1 words=""
-    shift
-    if [ $# -gt 0 ]; then words=$(printf '"%s",' "$@"); fi
-    printf 'FROM scratch\nCOPY . /\nSTOPSIGNAL SIGTERM\nENTRYPOINT [%s]\n' "${words%,}" >"$root.dockerfile"
-    build_image "tidegate-test-${root##*/}:latest" "$root.dockerfile" "$root"
-    rm -rf "${root:?}"
+# find_compose_2: sets COMPOSE_2 to a command of version 2 or later, as users of `docker compose` have it, unless it is set already.
+find_compose_2() {
+    if [ -n "${COMPOSE_2-}" ]; then
+        return
+    elif docker compose version >/dev/null 2>&1; then
+        export COMPOSE_2="docker compose"
+    elif need_conda_environment compose2 docker-compose=2; then
+        export COMPOSE_2=$TIDEGATE_TOOLS/compose2/bin/docker-compose
+    else
+        skip "the tests of docker compose" "install the Compose plugin, or micromamba"
+    fi
 }
 
-# broker_image FOLDER
-broker_image() {
-    local root=$1/broker mosquitto library
-    mosquitto=$(command -v mosquitto)
-    install -D "$mosquitto" "$root/mosquitto"
-    install -m 0644 "$scripts_dir/testbed/containers/mosquitto.conf" "$root/mosquitto.conf"
-    copy_libraries "$root" "$mosquitto"
+# folder_image ROOT INSTRUCTION...: turns the folder ROOT into the image tidegate-test-NAME, where NAME is the folder's name.
+folder_image() {
+    printf '%s\n' 'FROM scratch' 'COPY . /' "${@:2}" >"$1.dockerfile"
+    build_image "tidegate-test-${1##*/}:latest" "$1.dockerfile" "$1"
+    rm -rf "${1:?}" "$1.dockerfile"
+}
+
+# scratch_image ROOT [COMMAND]...: the same for an image that only runs this command.
+scratch_image() {
+    local words=""
+    if [ $# -gt 1 ]; then words=$(printf '"%s",' "${@:2}"); fi
+    folder_image "$1" 'STOPSIGNAL SIGTERM' "ENTRYPOINT [${words%,}]"
+}
+
+# add_programs ROOT DIRECTORY COMMAND...: copies programs of this machine, with their libraries.
+add_programs() {
+    local name
+    for name in "${@:3}"; do
+        install -D "$(command -v "$name")" "$1$2/$name"
+        copy_libraries "$1" "$1$2/$name"
+    done
+}
+
+# add_user ROOT NAME ID
+add_user() {
+    mkdir -p "$1/etc"
+    printf 'root:x:0:0::/:\n%s:x:%s:%s::/:\n' "$2" "$3" "$3" >"$1/etc/passwd"
+    printf 'root:x:0:\n%s:x:%s:\n' "$2" "$3" >"$1/etc/group"
+}
+
+# add_shell ROOT ENTRY_POINT [LINE]: adds BusyBox, and a script that runs the line and then its arguments.
+add_shell() {
+    local name
+    need busybox=busybox
+    add_programs "$1" /bin busybox
+    for name in $(busybox --list); do [ "$name" = busybox ] || ln --symbolic busybox "$1/bin/$name"; done
+    printf '#!/bin/sh\n%s\nexec "$@"\n' "${3-}" | install -D /dev/stdin "$1$2"
+}
+
+# add_mosquitto ROOT
+add_mosquitto() {
+    local library
+    add_programs "$1" /usr/sbin mosquitto
+    add_user "$1" mosquitto 1883
     # glibc loads this library when a bridge has looked up a name, so ldd does not list it.
     for library in /lib{,64}/libgcc_s.so.1 /lib/*-linux-gnu/libgcc_s.so.1; do
-        [ ! -e "$library" ] || install -D "$library" "$root$(realpath "${library%/*}")/libgcc_s.so.1"
+        [ ! -e "$library" ] || install -D "$library" "$1$(realpath "${library%/*}")/libgcc_s.so.1"
     done
-    # mosquitto looks up its user by name.
-    mkdir -p "$root/etc"
-    printf 'root:x:0:0::/:\nmosquitto:x:65533:65533::/:\n' >"$root/etc/passwd"
-    printf 'root:x:0:\nmosquitto:x:65533:\n' >"$root/etc/group"
-    scratch_image "$root" /mosquitto -c /mosquitto.conf
+}
+
+# broker_image FOLDER: mosquitto with the configuration of the tests.
+broker_image() {
+    add_mosquitto "$1/broker"
+    install -m 0644 "$scripts_dir/testbed/containers/mosquitto.conf" "$1/broker"
+    scratch_image "$1/broker" /usr/sbin/mosquitto -c /mosquitto.conf
+}
+
+# mosquitto_image FOLDER: stands in for eclipse-mosquitto:2, with the user, paths, volumes and entry point of its Dockerfile. That image is
+# Alpine, so it also has BusyBox, but musl instead of glibc.
+mosquitto_image() {
+    local root=$1/mosquitto
+    need mosquitto=mosquitto mosquitto_pub=mosquitto-clients
+    add_mosquitto "$root"
+    add_programs "$root" /usr/bin mosquitto_pub mosquitto_sub
+    # shellcheck disable=SC2016 # The container expands it.
+    add_shell "$root" /docker-entrypoint.sh '[ "$(id -u)" != 0 ] || chown -R 1883:1883 /mosquitto'
+    mkdir -p "$root"/mosquitto/{config,data,log}
+    touch "$root/mosquitto/config/mosquitto.conf"
+    folder_image "$root" 'RUN chown -R mosquitto:mosquitto /mosquitto' 'VOLUME /mosquitto/data /mosquitto/log' \
+        'ENTRYPOINT ["/docker-entrypoint.sh"]' 'CMD ["/usr/sbin/mosquitto", "-c", "/mosquitto/config/mosquitto.conf"]'
 }
 
 # clients_image FOLDER
@@ -67,41 +124,49 @@ balancers_image() {
     scratch_image "$root"
 }
 
-# rust_image FOLDER: stands in for the base image of the Dockerfile, with this machine's compilers and the crates that Cargo has downloaded.
+# rust_image FOLDER: stands in for rust:1-bookworm, with the user, paths and variables of its Dockerfile. It has this machine's compilers
+# and the crates that Cargo has downloaded.
 rust_image() {
-    local root=$1/rust sysroot name
+    local root=$1/rust cargo=/usr/local/cargo toolchain=/usr/local/rustup/toolchains/stable sysroot name
     sysroot=$(rustc --print sysroot)
-    mkdir -p "$root"/{usr/{bin,lib,lib64,local/bin},root/.cargo/registry,etc,tmp}
+    mkdir -p "$root"/{usr/{bin,lib,lib64},root,etc,tmp} "$root$cargo"/{bin,registry} "$root$toolchain/bin"
     ln --symbolic usr/{bin,lib,lib64} "$root"
     printf 'root:x:0:0::/root:\n' >"$root/etc/passwd"
-    for name in sh sed install rm cc as ld ar; do install "$(command -v "$name")" "$root/usr/bin"; done
+    for name in sh bash sed install rm cc as ld ar; do install "$(command -v "$name")" "$root/usr/bin"; done
     {
         printf '%s\n' /usr/include /etc/ssl/certs/ca-certificates.crt
         dirname "$(cc -print-libgcc-file-name)" "$(cc -print-prog-name=cc1)"
         dpkg --listfiles libc6 libc6-dev libgcc-s1 | grep -E 'linux-gnu/[^/]*\.(a|o|so[.0-9]*)$' | sed 's,^/lib,/usr/lib,'
     } | sort --unique | xargs cp --recursive --parents --target-directory "$root"
-    cp --archive "$sysroot"/bin/{cargo,rustc} "$root/usr/local/bin"
-    cp --archive "$sysroot/lib" "$root/usr/local"
+    cp --archive "$sysroot"/bin/{cargo,rustc} "$root$toolchain/bin"
+    ln --symbolic "$toolchain"/bin/{cargo,rustc} "$root$cargo/bin"
+    cp --archive "$sysroot/lib" "$root$toolchain"
     copy_libraries "$root" "$root"/usr/bin/* "$(cc -print-prog-name=cc1)"
-    cp --archive "${CARGO_HOME:-$HOME/.cargo}"/registry/{cache,index} "$root/root/.cargo/registry"
-    printf '[net]\noffline = true\n' >"$root/root/.cargo/config.toml"
+    cp --archive "${CARGO_HOME:-$HOME/.cargo}"/registry/{cache,index} "$root$cargo/registry"
+    printf '[net]\noffline = true\n' >"$root$cargo/config.toml"
     # `docker build` would copy this gigabyte several times.
-    tar --create --directory "$root" . | docker import --change 'ENV PATH=/usr/local/bin:/usr/bin' - tidegate-test-rust:latest >/dev/null
+    tar --create --directory "$root" . | docker import --change 'CMD ["bash"]' \
+        --change "ENV RUSTUP_HOME=/usr/local/rustup CARGO_HOME=$cargo PATH=$cargo/bin:/usr/bin" - tidegate-test-rust:latest >/dev/null
     rm -rf "${root:?}"
 }
 
-# stand_in_images FOLDER: for the other images of deploy/compose.yaml. Prometheus is Debian's, HAProxy plays EMQX, and Grafana only sleeps.
-stand_in_images() {
-    install -D --target-directory "$1/emqx" "$(command -v haproxy)" "$scripts_dir/testbed/containers/emqx.cfg"
-    install -D /bin/true "$1/emqx/opt/emqx/bin/emqx"
-    copy_libraries "$1/emqx" "$1/emqx/haproxy"
-    scratch_image "$1/emqx" /haproxy -W -f /emqx.cfg
+# emqx_image FOLDER: stands in for emqx/emqx:5.8.9, with the user, paths, volumes and entry point of its Dockerfile. HAProxy plays the node.
+emqx_image() {
+    local root=$1/emqx
+    add_programs "$root" /usr/sbin haproxy
+    add_user "$root" emqx 1000
+    add_shell "$root" /usr/bin/docker-entrypoint.sh
+    mkdir -p "$root"/opt/emqx/{bin,etc,data,log}
+    install "$scripts_dir/testbed/containers/emqx.sh" "$root/opt/emqx/bin/emqx"
+    install -m 0644 "$scripts_dir/testbed/containers/emqx.cfg" "$root/opt/emqx/etc"
+    folder_image "$root" 'RUN chown -R emqx:emqx /opt/emqx' 'WORKDIR /opt/emqx' 'USER emqx' 'VOLUME /opt/emqx/log /opt/emqx/data' \
+        'ENTRYPOINT ["/usr/bin/docker-entrypoint.sh"]' 'CMD ["/opt/emqx/bin/emqx", "foreground"]'
+}
 
-    install -D --target-directory "$1/prometheus/bin" "$(command -v prometheus)"
-    copy_libraries "$1/prometheus" "$1/prometheus/bin/prometheus"
+# observer_images FOLDER: for the profile `observe` of deploy/compose.yaml. Prometheus is Debian's, and Grafana only sleeps.
+observer_images() {
+    add_programs "$1/prometheus" /bin prometheus
     scratch_image "$1/prometheus" /bin/prometheus --config.file=/etc/prometheus/prometheus.yml --storage.tsdb.path=/prometheus
-
-    install -D --target-directory "$1/grafana" /bin/sleep
-    copy_libraries "$1/grafana" /bin/sleep
-    scratch_image "$1/grafana" /sleep infinity
+    add_programs "$1/grafana" /bin sleep
+    scratch_image "$1/grafana" /bin/sleep infinity
 }

@@ -1,0 +1,57 @@
+# Replaces the brokers of the test cluster with three EMQX nodes:
+#   docker compose -f compose.yaml -f compose.emqx.yaml up
+#
+# The nodes have the settings of deploy/compose.yaml, which explains them, and the instances use its configuration file.
+# EMQX's dashboard is at http://127.0.0.1:18084, because a broker on this host may have port 18083.
+
+x-node: &node
+  image: "${EMQX_IMAGE:-emqx/emqx:5.8.9}"
+  command: [/opt/emqx/bin/emqx, foreground]
+
+x-node-settings: &node-settings
+  EMQX_NAME: emqx
+  EMQX_CLUSTER__DISCOVERY_STRATEGY: static
+  EMQX_CLUSTER__STATIC__SEEDS: "[emqx@node1.emqx.internal,emqx@node2.emqx.internal,emqx@node3.emqx.internal]"
+  EMQX_NODE__COOKIE: "${EMQX_COOKIE:-only-for-trying-out}"
+  EMQX_DASHBOARD__DEFAULT_PASSWORD: "${EMQX_DASHBOARD_PASSWORD:-public}"
+  EMQX_LISTENERS__TCP__DEFAULT__PROXY_PROTOCOL: "true"
+
+x-instance: &instance
+  environment: {TIDEGATE_CONFIG: /etc/tidegate/emqx.toml}
+
+services:
+  broker-1:
+    <<: *node
+    environment: {<<: *node-settings, EMQX_HOST: node1.emqx.internal}
+    networks: {default: {aliases: [emqx, node1.emqx.internal]}}
+    ports: ["127.0.0.1:18084:18083"]
+    volumes: ["emqx-1:/opt/emqx/data"]
+  broker-2:
+    <<: *node
+    environment: {<<: *node-settings, EMQX_HOST: node2.emqx.internal}
+    networks: {default: {aliases: [emqx, node2.emqx.internal]}}
+    ports: ["127.0.0.1:18085:18083"]
+    volumes: ["emqx-2:/opt/emqx/data"]
+  broker-3:
+    <<: *node
+    environment: {<<: *node-settings, EMQX_HOST: node3.emqx.internal}
+    networks: {default: {aliases: [emqx, node3.emqx.internal]}}
+    ports: ["127.0.0.1:18086:18083"]
+    volumes: ["emqx-3:/opt/emqx/data"]
+  hub:
+    scale: 0
+
+  lb-1: *instance
+  lb-2: *instance
+  lb-3: *instance
+  config:
+    volumes: ["./deploy/compose:/emqx:ro,z"]
+  guide:
+    environment:
+      COMPOSE: "${GUIDE_COMPOSE:-docker compose -f compose.yaml -f compose.emqx.yaml}"
+      CONFIG_FILE: deploy/compose/tidegate.toml
+
+volumes:
+  emqx-1: {}
+  emqx-2: {}
+  emqx-3: {}

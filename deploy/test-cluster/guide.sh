@@ -1,0 +1,71 @@
+# shellcheck shell=sh
+# Waits until the test cluster is ready, and prints how to use it. compose.yaml sets COMPOSE, CA_FILE and CONFIG_FILE.
+
+# shellcheck source=deploy/test-cluster/addresses.sh
+. /config/addresses.sh
+
+# Enough for three EMQX nodes to start and to join.
+deadline=$(($(date +%s) + 180))
+token=$(cat /run/secrets/admin.token)
+
+fail() { echo "The test cluster is not ready: $1. See: $COMPOSE logs" >&2 && exit 1; }
+
+# wait_for_three INSTANCE RESOURCE STATE NOUN: waits until a list of the admin API has three entries in that state.
+wait_for_three() {
+    while true; do
+        # Docker passes the user's proxy variables to containers.
+        answer=$(timeout 5 wget -q -Y off -O - --header "Authorization: Bearer $token" "http://$1:9090/api/v1/$2" 2>&1)
+        [ "$(echo "$answer" | grep -o "\"state\": *\"$3\"" | wc -l)" -lt 3 ] || return 0
+        case $answer in *"bad address"*) fail "$1 has stopped" ;; esac
+        [ "$(date +%s)" -lt "$deadline" ] || fail "fewer than three $4 are $3 for $1"
+        sleep 1
+    done
+}
+
+for instance in lb-1 lb-2 lb-3; do
+    wait_for_three "$instance" members alive instances
+    wait_for_three "$instance" pools up brokers
+done
+
+cat <<END
+
+The test cluster is up, on 127.0.0.1:
+
+  INSTANCE  MQTT   TLS    STATUS PAGE
+  lb-1      11881  18881  http://127.0.0.1:19091
+  lb-2      11882  18882  http://127.0.0.1:19092
+  lb-3      11883  18883  http://127.0.0.1:19093
+
+The page asks for this token: $token
+It shows the brokers by address: broker-1 is $(addresses broker-1), broker-2 is $(addresses broker-2), broker-3 is $(addresses broker-3).
+
+Six devices connect to the tier's name, tidegate. In another terminal, watch their wills, send a message with TLS, or watch the tier:
+  $COMPOSE exec devices mosquitto_sub -h lb-2 -t "wills/#" -t "demo/#" -v
+  $COMPOSE exec devices mosquitto_pub -h tidegate -p 8883 --cafile /run/secrets/ca.crt -t demo/a -m hello
+  $COMPOSE exec lb-2 /tidegate top
+
+Or connect with any MQTT client on this host:
+END
+[ -n "$CA_FILE" ] || echo "  $COMPOSE cp lb-2:/run/secrets/ca.crt ca.crt"
+cat <<END
+  mosquitto_pub -h 127.0.0.1 -p 18882 --cafile ${CA_FILE:-ca.crt} -t demo/b -m hello
+
+Try three failures, and watch the page of lb-2. The second command ends each one.
+1. An instance dies. The brokers publish the wills of its devices, which fail over to the other instances.
+  $COMPOSE kill lb-1
+  $COMPOSE start lb-1
+2. A broker dies. It leaves DNS and the page's table, and its devices reconnect to another broker.
+  $COMPOSE kill broker-1
+  $COMPOSE start broker-1
+3. A broker hangs. It fails its health check and gets no new clients.
+  $COMPOSE pause broker-2
+  $COMPOSE unpause broker-2
+
+To change the configuration, edit $CONFIG_FILE, copy it to the instances, and reload:
+  $COMPOSE run --rm config
+  $COMPOSE exec lb-2 /tidegate reload --all
+
+Remove the cluster, with its token and its certificate, which is valid for 90 days:
+  $COMPOSE down --volumes
+
+END
