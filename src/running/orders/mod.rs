@@ -91,7 +91,8 @@ fn known(view: &OrdersView, pools: &PoolSet, order: &OrderRequest<'_>) -> Vec<Kn
     for running in &pools.load().current {
         let pool = running.pool.name();
         let snapshot = Arc::clone(&running.pool.snapshot().borrow());
-        let (view, names) = (view.follow_names(&snapshot), snapshot.broker_names());
+        let names = view.broker_names(&snapshot);
+        let view = view.follow_names(&snapshot);
         let held: Vec<_> = held(&view, change).collect();
         let reports = running.pool.report();
         let limit = running.pool.settings().max_connections;
@@ -109,15 +110,16 @@ fn known(view: &OrdersView, pools: &PoolSet, order: &OrderRequest<'_>) -> Vec<Kn
             let takes_clients = report.view.eligibility() != Eligibility::Closed && !is_full;
             let name = &report.view.target.name;
             let own_name = BrokerName::new(name, endpoint.addr().port());
-            let has_moved =
-                !names.contains_key(&endpoint) && names.values().any(|name| *name == own_name);
+            let first_address = names.iter().find(|(_, name)| **name == own_name);
+            let is_further_address = first_address.is_some_and(|(first, _)| *first != endpoint);
             KnownEndpoint {
                 pool: pool.to_owned(),
                 endpoint,
                 aliases: aliases.of(endpoint).to_vec(),
                 is_unused: aliases.unused().contains(&endpoint),
-                // Only `undrain` may ignore a former address. `empty` must not succeed while that has clients.
-                name: if has_moved && is_drain && ordered && !order.on {
+                // Only `undrain` may ignore a former or second address. `empty` must not succeed
+                // while that has clients.
+                name: if is_further_address && is_drain && ordered && !order.on {
                     String::new()
                 } else {
                     name.clone()

@@ -27,10 +27,15 @@ pub struct PoolSnapshot {
 }
 
 impl PoolSnapshot {
+    /// The endpoints in discovery's answer.
+    pub fn listed(&self) -> impl Iterator<Item = &EndpointSnapshot> {
+        self.endpoints.iter().filter(|view| view.state != EndpointState::Vanished)
+    }
+
     /// The listed brokers that have a name of their own.
     pub fn broker_names(&self) -> BTreeMap<EndpointId, BrokerName> {
-        let listed = self.endpoints.iter().filter(|view| view.state != EndpointState::Vanished);
-        BrokerName::of_each(listed.map(|view| &view.target))
+        let brokers = self.listed().filter(|view| !view.is_spare_address);
+        BrokerName::of_each(brokers.map(|view| &view.target))
     }
 
     /// The brokers at which the routing probe cannot work. One that is being evacuated or is full refuses everybody, which is no news.
@@ -66,6 +71,8 @@ pub struct EndpointSnapshot {
     pub failing: Option<FailureStreak>,
     /// Drained by an operator, on this member or another.
     pub drain: bool,
+    /// Its name has two addresses, and with strict affinity the other one stands for the broker.
+    pub is_spare_address: bool,
     /// What this instance itself detects, which it reports to the other members.
     pub reported_health: ReportedHealth,
     /// Since when this instance's own probes have clearly shown it as down.
@@ -104,6 +111,7 @@ impl EndpointSnapshot {
             first_up_at: None,
             failing: None,
             drain: false,
+            is_spare_address: false,
             reported_health: ReportedHealth::Unproven,
             dead_since: None,
             cut_off_since: None,

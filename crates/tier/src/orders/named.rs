@@ -3,7 +3,7 @@
 //! Such a drain is an ordinary one of an address, with a hash of the name as its value. Earlier releases ignore that value, and store it
 //! and pass it on. So they obey the drain, and can end it.
 //!
-//! Each member applies the drain to the address that it has for the name. When it sees that address change, it also moves the order. Members
+//! Each member applies the drain to the addresses that it has for the name. When it sees that address change, it also moves the order. Members
 //! whose name servers disagree see no change, so they do not move it back and forth.
 
 use super::book::OrdersView;
@@ -73,13 +73,28 @@ impl OrdersView {
         self.of_pool(pool).filter(move |order| order.name() == Some(name))
     }
 
+    /// The listed addresses of the brokers that have a name of their own. A drain by name shows
+    /// that the name is one broker, so it keeps further addresses, unless they are the whole pool.
+    pub fn broker_names(&self, pool: &PoolSnapshot) -> BTreeMap<EndpointId, BrokerName> {
+        let mut names = pool.broker_names();
+        for view in pool.listed() {
+            let name = BrokerName::new(&view.target.name, view.id().addr().port());
+            if self.named(&pool.pool, name.into()).next().is_some()
+                && pool.listed().any(|other| other.target.name != view.target.name)
+            {
+                names.insert(view.id(), name);
+            }
+        }
+        names
+    }
+
     /// The orders, with the drains of names at the addresses that these have in the pool. That includes a former one with connections.
     pub fn follow_names(&self, pool: &PoolSnapshot) -> Cow<'_, Self> {
         let mut followed = Cow::Borrowed(self);
         if !self.has_named(&pool.pool) {
             return followed;
         }
-        for name in pool.broker_names().into_values().map(NameTag::from) {
+        for name in self.broker_names(pool).into_values().map(NameTag::from) {
             let Some(drain) = self.named(&pool.pool, name).next() else { continue };
             let orders = &mut followed.to_mut().of_endpoints;
             orders.retain(|order| order.pool != pool.pool || order.name() != Some(name));
@@ -103,7 +118,7 @@ impl OrdersView {
     ) -> Vec<OrderEntry> {
         let OrderRequest { action, on, lasts, reason, .. } = *order;
         let is_drain = action == EndpointOverride::Drain;
-        let names = if is_drain { snapshot.broker_names() } else { BTreeMap::new() };
+        let names = if is_drain { self.broker_names(snapshot) } else { BTreeMap::new() };
         let own = names.get(&decision.endpoint).copied().map(NameTag::from);
         let written = NameTag::new(order.name_and_port().0, decision.endpoint);
         let is_held = |name: &NameTag| is_drain && self.named(pool, *name).next().is_some();
@@ -295,5 +310,14 @@ mod tests {
     #[test]
     fn the_hash_of_a_name_is_a_contract_between_releases() {
         assert_eq!(BrokerName::new("b1.test", 1883).0, 10_057_046_945_100_677_167);
+    }
+
+    #[test]
+    fn a_drain_covers_all_addresses_that_its_name_gains() {
+        let orders = book(&[("a", 1)]).view();
+        for addresses in [[1, 3], [3, 4]] {
+            let pool = pool(&[("a", addresses[0]), ("a", addresses[1]), ("b", 9)]);
+            assert_eq!(orders.follow_names(&pool).drained("p"), addresses.map(endpoint).into());
+        }
     }
 }

@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 #[expect(clippy::struct_excessive_bools, reason = "each is the finding of another source")]
 pub(super) struct Candidate {
     pub(super) vanished: bool,
+    /// The other address of its name stands for the broker: see `address_pairs`.
+    pub(super) is_spare_address: bool,
     pub(super) health: HealthState,
     /// The verdict of `health` comes from other members.
     pub(super) relayed: bool,
@@ -55,6 +57,7 @@ impl Candidate {
     pub(super) fn new(target: Target, set: Override, now: Instant) -> Self {
         Self {
             vanished: false,
+            is_spare_address: false,
             health: HealthState::default(),
             relayed: false,
             outlier: Outlier::default(),
@@ -279,6 +282,7 @@ impl Candidate {
             || self.failure(cause) != view.failure
             || self.until(cause) != view.until
             || drained != view.drain
+            || self.is_spare_address != view.is_spare_address
             || self.shows_silence(cause) != view.is_silent
             || (view.is_silent && self.accepts_probe) != view.is_silence_disputed
             || self.used_as(cause) != view.used_as
@@ -349,6 +353,7 @@ impl Candidate {
         view.failure = failure;
         view.until = until;
         view.drain = drained;
+        view.is_spare_address = self.is_spare_address;
         view.reported_health = reported_health;
         view.last_resort = last_resort;
         view.used_as = used_as;

@@ -4,6 +4,7 @@
 //! The actor in `pool` provides the clock and the queue. The picker has the connection counts, which come in as [`EndpointTraffic`], read
 //! when the event is applied.
 
+mod address_pairs;
 mod candidate;
 mod good_probes;
 mod newcomer;
@@ -22,6 +23,7 @@ use crate::health::probe_verdict::Thresholds;
 use crate::health::routing::{RoutingStanding, RoutingVerdict};
 use crate::health::snapshot::{EndpointState, PoolSnapshot};
 use crate::orders::Override;
+use address_pairs::{AddressPairs, BrokerAddressPair};
 use candidate::Candidate;
 pub use notice::Notice;
 use notice::{NoticeState, POLL_INTERVAL};
@@ -86,6 +88,7 @@ pub struct Effects {
 pub struct PoolState {
     settings: PoolStateSettings,
     candidates: BTreeMap<EndpointId, Candidate>,
+    address_pairs: AddressPairs,
     drains: BTreeSet<EndpointId>,
     /// Operators' settings, by id like the drains. Their number is bounded by the sender.
     overrides: BTreeMap<EndpointId, Override>,
@@ -108,6 +111,7 @@ impl PoolState {
         Self {
             settings,
             candidates: BTreeMap::new(),
+            address_pairs: AddressPairs::default(),
             drains: BTreeSet::new(),
             overrides: BTreeMap::new(),
             routing: Arc::default(),
@@ -308,7 +312,8 @@ impl PoolState {
     /// The endpoints in discovery's answer, sorted, for the picker.
     pub fn listings(&self) -> Vec<Listing> {
         let listed = || self.candidates.values().filter(|candidate| !candidate.vanished);
-        let hashed = listed().filter(|_| self.settings.is_affinity_strict);
+        let hashed =
+            listed().filter(|one| self.settings.is_affinity_strict && !one.is_spare_address);
         let names = BrokerName::of_each(hashed.map(|candidate| &candidate.view.target));
         listed()
             .map(|candidate| candidate.listing(names.get(&candidate.view.id()).copied()))
@@ -316,6 +321,7 @@ impl PoolState {
     }
 
     fn resolved(&mut self, targets: Vec<Target>, now: Instant, effects: &mut Effects) {
+        self.address_pairs.update(&targets);
         let mut targets: BTreeMap<EndpointId, Target> =
             targets.into_iter().map(|target| (target.id, target)).collect();
         for (id, candidate) in &mut self.candidates {
@@ -428,12 +434,14 @@ impl PoolState {
         for candidate in self.candidates.values_mut() {
             candidate.outlier.tick(now);
             candidate.is_silent = false;
+            candidate.is_spare_address = false;
         }
         for silent in traffic.iter().filter(|endpoint| endpoint.overdue > 0) {
             if let Some(candidate) = self.candidates.get_mut(&silent.id) {
                 candidate.is_silent = true;
             }
         }
+        self.mark_spare_addresses();
         self.apply_standings();
         self.keep_one_usable();
         self.rank_newcomers();
@@ -459,6 +467,28 @@ impl PoolState {
         self.timer = self.find_timer();
         self.number += u64::from(effects.changed);
         self.check_invariants();
+    }
+
+    /// With strict affinity, the clients of a broker with two addresses go to the first one,
+    /// unless only the second one is in service.
+    fn mark_spare_addresses(&mut self) {
+        if !self.settings.is_affinity_strict {
+            return;
+        }
+        for BrokerAddressPair { first, second } in self.address_pairs.iter() {
+            let has_moved = self.is_out_of_service(first) && !self.is_out_of_service(second);
+            let spare = if has_moved { first } else { second };
+            if let Some(candidate) = self.candidates.get_mut(&spare) {
+                candidate.is_spare_address = true;
+            }
+        }
+    }
+
+    fn is_out_of_service(&self, id: EndpointId) -> bool {
+        self.candidates.get(&id).is_none_or(|candidate| {
+            let state = candidate.cause(self.drains.contains(&id)).state();
+            matches!(state, EndpointState::Down | EndpointState::Draining)
+        })
     }
 
     /// A new endpoint waits for the routing probe only while one that the probe has heard takes the clients.

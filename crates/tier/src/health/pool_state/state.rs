@@ -16,6 +16,7 @@
 //! | `full` | fact | it refuses the probe as full | last resort | `probe_verdict` |
 //! | `degraded` | fact | it is cut off from its cluster, or its API is closed | last resort | `routing`, probes |
 //! | `ejected` | fact | it has failed several clients that other brokers accepted | last resort | `outlier` |
+//! | `draining` | fact | with strict affinity, its name has another address | none | `address_pairs` |
 //! | `unproven` | fact | no probe has answered yet | after the proven ones | `newcomer` |
 //! | `half_open` | fact | an ejection is over, or most members call it down | its share; one failure ejects it | `outlier` |
 //! | `half_open` | guess | it has answered no client for 5 s | half to an eighth of its share | `balance::silence` |
@@ -53,6 +54,8 @@ pub(super) enum Cause {
     CutOff,
     /// Ejected because of clients' failures.
     Failures,
+    /// The other address of its name stands for the broker.
+    SpareAddress,
     /// It is new, and the routing probe has not heard it in its cluster yet.
     Awaited,
     Trial,
@@ -74,7 +77,7 @@ impl Cause {
         match self {
             Self::Vanished => EndpointState::Vanished,
             Self::Probes => EndpointState::Down,
-            Self::Operator | Self::Evacuating | Self::EvacuatingElsewhere => {
+            Self::Operator | Self::Evacuating | Self::EvacuatingElsewhere | Self::SpareAddress => {
                 EndpointState::Draining
             }
             Self::Full => EndpointState::Full,
@@ -98,6 +101,7 @@ impl Cause {
             Self::CutOff => "the routing probe no longer finds it outside its cluster",
             Self::Awaited => "the routing probe no longer waits for it",
             Self::Failures => "its ejection is over",
+            Self::SpareAddress => "the other address of its name no longer gets its clients",
             Self::Trial => "a client got through on trial",
             Self::PortOnly => "its probe is answered again",
             Self::NoProbe => "its first probe answered",
@@ -136,6 +140,8 @@ impl Candidate {
             Cause::CutOff
         } else if matches!(self.outlier.phase(), OutlierPhase::Ejected { .. }) {
             Cause::Failures
+        } else if self.is_spare_address {
+            Cause::SpareAddress
         } else if self.standing == RoutingStanding::Awaited && verdict == ReportedHealth::Up {
             Cause::Awaited
         } else if self.outlier.phase() == OutlierPhase::Trial {
@@ -168,6 +174,7 @@ impl Candidate {
             Cause::CutOff => "does not exchange messages with its cluster".to_owned(),
             Cause::Awaited => "has not exchanged messages with its cluster yet".to_owned(),
             Cause::Failures => self.outlier.why().to_owned(),
+            Cause::SpareAddress => "the other address of its name gets its clients".to_owned(),
             Cause::Trial => self.outlier.why_on_trial(),
             Cause::NoProbe => "no probe has answered yet".to_owned(),
             Cause::DownElsewhere => format!(

@@ -1,5 +1,6 @@
 //! Scenarios with one pool: events in, states out.
 
+mod address_pairs;
 mod messages;
 mod newcomers;
 mod recovery;
