@@ -77,6 +77,20 @@ impl BrokerName {
     }
 }
 
+/// Gives each address to the names that DNS has confirmed last. A name keeps its addresses when its
+/// look-ups fail, and another broker may get one of them meanwhile, as is usual with Docker.
+///
+/// Each target comes with the time of its answer, in any unit in which later is greater.
+pub fn without_outdated<T: Ord + Copy>(found: Vec<(T, Target)>) -> Vec<Target> {
+    let mut latest = BTreeMap::new();
+    for (answered, target) in &found {
+        let known = latest.entry(target.id).or_insert(*answered);
+        *known = (*known).max(*answered);
+    }
+    let kept = found.into_iter().filter(|(answered, target)| latest[&target.id] == *answered);
+    kept.map(|(_, target)| target).collect()
+}
+
 impl Target {
     /// A target with weight 1, priority 0 and no limit of its own.
     pub fn plain(id: EndpointId) -> Self {
@@ -88,5 +102,22 @@ impl Target {
             name: String::new(),
             domain: String::new(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::endpoint;
+
+    #[test]
+    fn an_address_belongs_to_the_names_with_the_latest_answer() {
+        let found = [(1, "a", 1), (1, "a", 2), (7, "b", 1), (7, "c", 1)];
+        let found = found.map(|(answered, name, last)| {
+            (answered, Target { name: name.into(), ..Target::plain(endpoint(last)) })
+        });
+        let kept = without_outdated(found.to_vec());
+        let kept: Vec<_> = kept.iter().map(|target| (target.name.as_str(), target.id)).collect();
+        assert_eq!(kept, [("a", endpoint(2)), ("b", endpoint(1)), ("c", endpoint(1))]);
     }
 }

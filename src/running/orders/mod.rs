@@ -92,6 +92,9 @@ fn known(view: &OrdersView, pools: &PoolSet, order: &OrderRequest<'_>) -> Vec<Kn
         let pool = running.pool.name();
         let snapshot = Arc::clone(&running.pool.snapshot().borrow());
         let names = view.broker_names(&snapshot);
+        if change == EndpointOverride::Drain && !order.on {
+            known.extend(view.waiting_for_name(&snapshot).map(|held| gone(held, order)));
+        }
         let view = view.follow_names(&snapshot);
         let held: Vec<_> = held(&view, change).collect();
         let reports = running.pool.report();

@@ -14,7 +14,7 @@ use crate::discovery::published::ENDPOINTS_MAX;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tidegate_tier::endpoint::{EndpointId, Target};
+use tidegate_tier::endpoint::{EndpointId, Target, without_outdated};
 
 /// Why a query returned no records, the least severe reason first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -157,14 +157,25 @@ impl AddressMemory {
 #[derive(Clone, Debug, Default)]
 pub struct ServiceMemory {
     records: Vec<ServiceRecord>,
-    hosts: BTreeMap<String, AddressMemory>,
+    hosts: BTreeMap<String, HostMemory>,
     is_withdrawn: bool,
+    /// Counts the SRV queries. All hosts are looked up after each.
+    round: u64,
+}
+
+/// The last good addresses of one SRV host.
+#[derive(Clone, Debug, Default)]
+struct HostMemory {
+    addresses: AddressMemory,
+    /// The last round in which DNS confirmed them.
+    answered_in: u64,
 }
 
 impl ServiceMemory {
     /// Merges the SRV answer. Then look up [`Self::hosts`] and pass the answers to [`Self::merge_host`].
     pub fn merge_records(&mut self, answer: DnsAnswer<ServiceRecord>) -> MergeOutcome {
         let mut merge = MergeOutcome::default();
+        self.round += 1;
         let is_unavailable = |found: &RecordSet<ServiceRecord>| {
             let mut items = found.items.iter();
             !found.items.is_empty() && items.all(|record| record.host.is_empty())
@@ -210,22 +221,32 @@ impl ServiceMemory {
 
     /// Merges the addresses of one host. Hosts that no record names are ignored.
     pub fn merge_host(&mut self, host: &str, answer: AddressAnswer) -> MergeOutcome {
-        self.hosts.get_mut(host).map(|memory| memory.merge(answer)).unwrap_or_default()
+        let Some(memory) = self.hosts.get_mut(host) else {
+            return MergeOutcome::default();
+        };
+        let merge = memory.addresses.merge(answer);
+        if merge.miss.is_none() {
+            memory.answered_in = self.round;
+        }
+        merge
     }
 
     /// One target per record and address.
     pub fn targets(&self) -> Vec<Target> {
         let mut targets = Vec::new();
         for record in &self.records {
-            let addrs = self.hosts.get(&record.host).into_iter().flat_map(AddressMemory::addrs);
-            targets.extend(addrs.map(|ip| Target {
-                weight: record.weight.max(1),
-                priority: record.priority,
-                name: record.host.clone(),
-                ..Target::plain(EndpointId(SocketAddr::new(ip, record.port)))
-            }));
+            let Some(host) = self.hosts.get(&record.host) else { continue };
+            for ip in host.addresses.addrs() {
+                let target = Target {
+                    weight: record.weight.max(1),
+                    priority: record.priority,
+                    name: record.host.clone(),
+                    ..Target::plain(EndpointId(SocketAddr::new(ip, record.port)))
+                };
+                targets.push((host.answered_in, target));
+            }
         }
-        targets
+        without_outdated(targets)
     }
 }
 
@@ -365,5 +386,20 @@ mod tests {
         assert_eq!(memory.merge_records(records(mixed)), answered);
         assert_eq!(memory.hosts().collect::<Vec<_>>(), ["a"]);
         assert_eq!(memory.merge_records(records(vec![record("", 0, 0, 0)])), answered);
+    }
+
+    #[test]
+    fn an_srv_host_that_no_longer_resolves_loses_its_address_to_one_that_does() {
+        let mut memory = ServiceMemory::default();
+        let both = || records(vec![record("a", 1883, 0, 0), record("b", 1883, 0, 0)]);
+        memory.merge_records(both());
+        memory.merge_host("a", [found(&[V4]), None]);
+        for answer_for_b in [found(&[V4]), Some(Err(Miss::Timeout))] {
+            memory.merge_records(both());
+            memory.merge_host("a", [Some(Err(Miss::NxDomain)), None]);
+            memory.merge_host("b", [answer_for_b, None]);
+            let names: Vec<_> = memory.targets().into_iter().map(|target| target.name).collect();
+            assert_eq!(names, ["b"]);
+        }
     }
 }

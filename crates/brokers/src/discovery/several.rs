@@ -9,10 +9,11 @@ use super::status::Status;
 use crate::discovery::published::{ENDPOINTS_MAX, PublishedEndpoints};
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_tier::endpoint::Target;
+use tidegate_tier::endpoint::{Target, without_outdated};
 use tidegate_tier::event::PoolEvent;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 /// How long to wait for the first answer of all names. The pool gets complete lists, and endpoints missing from one drain. A failed look-up
 /// counts as an answer here.
@@ -36,6 +37,23 @@ struct NameState {
     /// `None` before the first answer.
     answer: Option<Arc<Vec<Target>>>,
     status: Status,
+}
+
+/// How recent the answer of a name is. The greater one wins an address that two names have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Freshness {
+    /// The last look-up has failed. `None`: the answer is from before a reload.
+    Remembered(Option<Instant>),
+    Current,
+}
+
+impl NameState {
+    const fn freshness(&self) -> Freshness {
+        match self.status {
+            Status { last_success: Some(_), stale_since: None, .. } => Freshness::Current,
+            Status { last_success, .. } => Freshness::Remembered(last_success),
+        }
+    }
 }
 
 /// Runs until the pool is gone. Cancel-safe.
@@ -113,13 +131,17 @@ impl Aggregator {
         let has_result = |one: &NameState| one.answer.is_some() || one.status.last_error.is_some();
         let is_complete = self.names.iter().all(has_result);
         if is_complete || !self.waits_for_all {
-            let mut all = self.fixed.clone();
+            let mut named = Vec::new();
             for one in &self.names {
                 let found = one.answer.iter().flat_map(|answer| answer.iter());
                 // A fixed endpoint keeps its own settings when a name resolves to the same address.
                 let found = found.filter(|found| self.fixed.iter().all(|own| own.id != found.id));
-                all.extend(found.map(|target| one.name.apply_to(target.clone())));
+                named.extend(
+                    found.map(|target| (one.freshness(), one.name.apply_to(target.clone()))),
+                );
             }
+            let mut all = self.fixed.clone();
+            all.extend(without_outdated(named));
             // The answer of a name is empty when its service was withdrawn.
             let is_withdrawn = all.is_empty() && self.names.iter().all(|one| one.answer.is_some());
             let change =
@@ -168,7 +190,6 @@ impl Aggregator {
 mod tests {
     use super::*;
     use crate::discovery::settings::DnsSource;
-    use tokio::time::Instant;
 
     fn target(last: u8) -> Target {
         Target::plain(std::net::SocketAddr::from(([127, 0, 0, last], 1883)).into())
@@ -230,5 +251,18 @@ mod tests {
         let all = aggregator.status.borrow().clone();
         assert_eq!([all.last_success, all.stale_since], [Some(early); 2]);
         assert_eq!(all.lookups[0], 4);
+    }
+
+    #[tokio::test]
+    async fn a_name_that_no_longer_resolves_loses_its_address_to_one_that_does() {
+        let (mut aggregator, mut events) = aggregator();
+        for one in &mut aggregator.names {
+            one.answer = Some(Arc::new(vec![target(1)]));
+            one.status.last_success = Some(Instant::now());
+        }
+        aggregator.names[0].status.stale_since = Some(Instant::now());
+        aggregator.publish().await;
+        let Ok(PoolEvent::Resolved(targets)) = events.try_recv() else { panic!("no list") };
+        assert_eq!(targets[0].domain, "b.test");
     }
 }

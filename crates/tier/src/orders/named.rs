@@ -40,6 +40,17 @@ impl EndpointOrder {
             .then_some(NameTag(self.word.value))
     }
 
+    /// Whether this is a drain by name whose address now belongs to another name.
+    fn is_displaced(&self, pool: &PoolSnapshot) -> bool {
+        let Some(name) = self.name().filter(|_| self.pool == pool.pool) else {
+            return false;
+        };
+        let mut named = pool.listed().filter(|view| !view.target.name.is_empty());
+        named.any(|view| {
+            view.id() == self.endpoint && NameTag::new(&view.target.name, view.id()) != name
+        })
+    }
+
     fn moved(&self, endpoint: EndpointId, name: NameTag, wall_ms: u64) -> OrderEntry {
         OrderEntry {
             subject: OrderSubject::NamedDrain { pool: self.pool.clone(), endpoint, name },
@@ -88,12 +99,22 @@ impl OrdersView {
         names
     }
 
+    /// The drains that apply nowhere: their name has no address, and another name has got its last
+    /// one. They apply again when their name returns, unless they are revoked.
+    pub fn waiting_for_name(&self, pool: &PoolSnapshot) -> impl Iterator<Item = &EndpointOrder> {
+        let listed: Vec<_> = self.broker_names(pool).into_values().map(NameTag::from).collect();
+        self.of_pool(&pool.pool).filter(move |order| {
+            order.is_displaced(pool) && order.name().is_some_and(|name| !listed.contains(&name))
+        })
+    }
+
     /// The orders, with the drains of names at the addresses that these have in the pool. That includes a former one with connections.
     pub fn follow_names(&self, pool: &PoolSnapshot) -> Cow<'_, Self> {
         let mut followed = Cow::Borrowed(self);
         if !self.has_named(&pool.pool) {
             return followed;
         }
+        followed.to_mut().of_endpoints.retain(|order| !order.is_displaced(pool));
         for name in self.broker_names(pool).into_values().map(NameTag::from) {
             let Some(drain) = self.named(&pool.pool, name).next() else { continue };
             let orders = &mut followed.to_mut().of_endpoints;
@@ -319,5 +340,16 @@ mod tests {
             let pool = pool(&[("a", addresses[0]), ("a", addresses[1]), ("b", 9)]);
             assert_eq!(orders.follow_names(&pool).drained("p"), addresses.map(endpoint).into());
         }
+    }
+
+    #[test]
+    fn a_drain_frees_an_address_that_another_name_has_got_and_waits_for_its_own_name() {
+        let orders = book(&[("a", 1)]).view();
+        let without_a = pool(&[("b", 1)]);
+        assert_eq!(orders.follow_names(&without_a).drained("p"), BTreeSet::new());
+        assert_eq!(orders.waiting_for_name(&without_a).count(), 1);
+        let with_a = pool(&[("b", 1), ("a", 2)]);
+        assert_eq!(orders.follow_names(&with_a).drained("p"), [endpoint(2)].into());
+        assert_eq!(orders.follow_names(&pool(&[("", 1)])).drained("p"), [endpoint(1)].into());
     }
 }
