@@ -6,25 +6,33 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tidegate_brokers::pool::Pool;
 use tidegate_relay::relay::ChosenConnection;
-use tidegate_tier::closing::admission::{CloseRates, shown_rate};
+use tidegate_tier::closing::admission::{CloseRates, QueueRule, shown_rate};
 use tidegate_tier::closing::job::JobCause;
 
 /// The limits of all pools at one moment.
 pub(super) struct AdmissionLimits {
-    by_pool: BTreeMap<String, CloseRates>,
+    by_pool: BTreeMap<String, PoolRates>,
     pools: Arc<Pools>,
     listeners: Arc<Vec<ActiveListener>>,
+}
+
+/// The limits of one pool, for each [`QueueRule`].
+struct PoolRates {
+    giving_way: CloseRates,
+    keeping_rate: CloseRates,
 }
 
 impl AdmissionLimits {
     pub(super) fn new(
         pools: Arc<Pools>,
         listeners: &ActiveListeners,
-        rates: fn(&Pool) -> Option<CloseRates>,
+        rates: fn(&Pool, QueueRule) -> Option<CloseRates>,
     ) -> Self {
-        let limited = pools
-            .configured()
-            .filter_map(|pool| rates(pool).map(|rates| (pool.name().to_owned(), rates)));
+        let limited = pools.configured().filter_map(|pool| {
+            let giving_way = rates(pool, QueueRule::GiveWay)?;
+            let keeping_rate = rates(pool, QueueRule::KeepRate)?;
+            Some((pool.name().to_owned(), PoolRates { giving_way, keeping_rate }))
+        });
         Self { by_pool: limited.collect(), pools, listeners: listeners.load_full() }
     }
 
@@ -44,22 +52,33 @@ impl AdmissionLimits {
         let connects = if matches!(cause, JobCause::Rules | JobCause::RemovedPool) {
             // These clients change to another pool of their listener.
             let others = listener?.pools().filter(|pool| *pool != origin.pool);
-            others.filter_map(|pool| self.connects(pool)).reduce(f64::min)
+            others.filter_map(|pool| self.connects(pool, cause)).reduce(f64::min)
         } else {
-            self.connects(origin.instead_of.as_ref().unwrap_or(&origin.pool))
+            self.connects(origin.instead_of.as_ref().unwrap_or(&origin.pool), cause)
         };
         // A handshake comes before the rules, so it counts in the listener's own pool.
-        let handshakes = listener.and_then(|settings| self.by_pool.get(&settings.pool)?.handshakes);
+        let handshakes =
+            listener.and_then(|settings| self.rates(&settings.pool, cause)?.handshakes);
         connects.into_iter().chain(handshakes.filter(|_| connection.has_tls())).reduce(f64::min)
     }
 
+    fn rates(&self, pool: &str, cause: JobCause) -> Option<CloseRates> {
+        let rates = self.by_pool.get(pool)?;
+        Some(match QueueRule::of_cause(cause) {
+            QueueRule::GiveWay => rates.giving_way,
+            QueueRule::KeepRate => rates.keeping_rate,
+        })
+    }
+
     /// The limit of this pool, or of the fallback that takes its clients now.
-    fn connects(&self, pool: &str) -> Option<f64> {
+    fn connects(&self, pool: &str, cause: JobCause) -> Option<f64> {
         let running = self.pools.get(pool)?;
         let state = running.pool.fallback();
         match &running.settings.pool.fallback {
-            Some(fallback) if state.is_on() && state.is_ready() => self.connects(&fallback.pool),
-            _ => Some(self.by_pool.get(pool)?.connects),
+            Some(fallback) if state.is_on() && state.is_ready() => {
+                self.connects(&fallback.pool, cause)
+            }
+            _ => Some(self.rates(pool, cause)?.connects),
         }
     }
 }

@@ -38,7 +38,9 @@ impl Closer {
 
     /// Warns if a stop or an upgrade has too little `time` to close all connections within `admission`.
     fn warn_of_wills(&self, cause: JobCause, time: Duration) {
-        let limits = AdmissionLimits::new(self.pools.now(), &self.listeners, close_rates_max);
+        let limits = AdmissionLimits::new(self.pools.now(), &self.listeners, |pool, _| {
+            close_rates_max(pool)
+        });
         if limits.is_empty() {
             return;
         }

@@ -114,6 +114,23 @@ fn an_evacuation_moves_all_clients_before_the_broker_closes_them() {
 }
 
 #[test]
+fn an_evacuation_keeps_its_rate_while_denied_devices_fill_the_queue() {
+    let settings = format!("{FIXED}\nempty_evacuating_after = '5s'\nhealth.probe = 'http'");
+    setup(&settings).run(|world| async move {
+        fill_first_broker(&world, 300, None).await;
+        for id in 300..370 {
+            world.arrive(Device { expires_at: 0, ..Device::plain(id) }, None);
+        }
+        sleep_ms(5000).await;
+        world.brokers.lock().incident =
+            Incident::Evacuation { node: 0, at: now_ms(), leaves_dns_at: None };
+        assert!(world.wait_until(30_000, || world.closed() == 300).await, "{}", world.closed());
+        sleep_ms(40_000).await;
+        assert!(world.brokers.lock().links.iter().all(|link| link.will_at.is_none()));
+    });
+}
+
+#[test]
 fn the_clients_of_a_dead_host_do_not_wait_for_the_budget() {
     setup(FIXED).run(|world| async move {
         fill_first_broker(&world, 400, None).await;

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use tidegate_runtime::dual_stack::DualStack;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::balance::{Picker, PickerSettings};
-use tidegate_tier::closing::admission::CloseRates;
+use tidegate_tier::closing::admission::{CloseRates, QueueRule};
 use tidegate_tier::closing::unfit::Evacuations;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent};
@@ -313,10 +313,10 @@ impl Pool {
     }
 
     /// How fast `admission` now allows planned closes. `None`: there is no budget.
-    pub fn close_rates(&self) -> Option<CloseRates> {
+    pub fn close_rates(&self, rule: QueueRule) -> Option<CloseRates> {
         Some(CloseRates {
-            connects: self.intake.close_rate()?,
-            handshakes: self.handshakes.close_rate(),
+            connects: self.intake.close_rate(rule)?,
+            handshakes: self.handshakes.close_rate(rule),
         })
     }
 

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use tidegate_tier::admission::{
     AdmissionDecision, AdmissionQueue, Budget, DemandReport, StormEvent,
 };
+use tidegate_tier::closing::admission::QueueRule;
 use tidegate_tier::members::record::MemberTag;
 use tokio::sync::{Notify, oneshot};
 
@@ -154,8 +155,8 @@ impl Intake {
         self.with_queue(|admission_queue, _| admission_queue.record_answer(latency));
     }
 
-    pub(super) fn close_rate(&self) -> Option<f64> {
-        self.with_queue(AdmissionQueue::close_rate)
+    pub(super) fn close_rate(&self, rule: QueueRule) -> Option<f64> {
+        self.with_queue(|admission_queue, now| admission_queue.close_rate(rule, now))
     }
 
     pub(super) fn report(&self) -> Option<DemandReport> {

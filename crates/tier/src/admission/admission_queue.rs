@@ -4,7 +4,7 @@ use super::pace::AdmissionPacer;
 use super::{
     BudgetShare, DemandReport, FairQueue, KnownClients, Prefixes, QueuedClient, SourceKey,
 };
-use crate::closing::admission::BudgetLoad;
+use crate::closing::admission::{BudgetLoad, QueueRule};
 use crate::members::record::MemberTag;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -177,7 +177,7 @@ impl AdmissionQueue {
     }
 
     /// How many connections the tier may now close per second, if their clients come back through this budget.
-    pub fn close_rate(&mut self, now: Instant) -> f64 {
+    pub fn close_rate(&mut self, rule: QueueRule, now: Instant) -> f64 {
         self.adapt_budget(now);
         let configured = self.budget.per_second;
         let demand = self.share.tier_demand(now);
@@ -186,7 +186,7 @@ impl AdmissionQueue {
         if self.pace.as_ref().is_some_and(|pace| !pace.is_informed()) {
             budget = budget.max(demand.min(configured.into()));
         }
-        BudgetLoad { configured, budget, demand }.close_rate()
+        BudgetLoad { configured, budget, demand }.close_rate(rule)
     }
 
     /// Number of waiting clients.

@@ -45,6 +45,27 @@ impl CloseRates {
     }
 }
 
+/// What a job does while other clients queue for the budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueRule {
+    /// The job slows down to a tenth of its rate.
+    GiveWay,
+    /// The job keeps its rate.
+    KeepRate,
+}
+
+impl QueueRule {
+    /// The rule for a job. A broker that is evacuated or has vanished soon closes its clients
+    /// itself, with their wills, so waiting would spare the queue nothing. And devices that retry
+    /// with wrong passwords can keep a queue up for ever.
+    pub const fn of_cause(cause: JobCause) -> Self {
+        match cause {
+            JobCause::Evacuating | JobCause::Vanished => Self::KeepRate,
+            _ => Self::GiveWay,
+        }
+    }
+}
+
 /// One budget of the tier at this moment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BudgetLoad {
@@ -58,9 +79,10 @@ pub(crate) struct BudgetLoad {
 
 impl BudgetLoad {
     /// Planned closes per second, over the tier.
-    pub(crate) fn close_rate(self) -> f64 {
+    pub(crate) fn close_rate(self, rule: QueueRule) -> f64 {
         let rate = close_rate_max(self.configured).min(self.budget * ADAPTIVE_LEAD);
-        if self.demand > self.budget * CROWDED { rate * YIELDING_PART } else { rate }
+        let is_crowded = self.demand > self.budget * CROWDED;
+        if is_crowded && rule == QueueRule::GiveWay { rate * YIELDING_PART } else { rate }
     }
 }
 
@@ -131,7 +153,15 @@ mod tests {
             (50.0, 101.0, 6),
         ] {
             let load = BudgetLoad { configured: 100, budget, demand };
-            assert_eq!(shown_rate(load.close_rate()), expected, "{load:?}");
+            assert_eq!(shown_rate(load.close_rate(QueueRule::GiveWay)), expected, "{load:?}");
         }
+    }
+
+    #[test]
+    fn only_the_jobs_for_evacuated_and_vanished_brokers_keep_their_rate_beside_a_queue() {
+        let load = BudgetLoad { configured: 100, budget: 100.0, demand: 10_000.0 };
+        let mut causes = JobCause::ALL.to_vec();
+        causes.retain(|cause| shown_rate(load.close_rate(QueueRule::of_cause(*cause))) == 80);
+        assert_eq!(causes, [JobCause::Vanished, JobCause::Evacuating]);
     }
 }
