@@ -95,6 +95,42 @@ fn a_will_waits_for_a_member_that_has_the_client_and_is_lost_in_a_stall() {
     });
 }
 
+#[test]
+fn no_will_follows_a_device_that_returns_while_its_will_waits_for_a_silent_member() {
+    const RETURNING: u32 = 120;
+    for is_killed in [true, false] {
+        let settings = "goodbye.hold = '5s'".to_owned();
+        Setup { settings, ..Setup::new(1, 3, 2) }.run(move |world| async move {
+            // The holds of instance 0 make its filter match some other topics by mistake, and the
+            // reports of those returns get no further.
+            let devices = (0..RETURNING + 25).map(|id| {
+                let device =
+                    Device { change: Change::ClientId, absence: None, ..Device::with_will(id) };
+                (device, Some(if id < RETURNING { 2 } else { 0 }))
+            });
+            world.populate(devices, 50).await;
+            world.order(1, KICK_ALL).await.unwrap();
+            sleep_ms(3000).await;
+            if is_killed {
+                world.kill(0);
+            } else {
+                world.stall(0, 20_000);
+            }
+            sleep_ms(4000).await;
+            for device in 0..RETURNING {
+                world.call_back(device as usize, 1);
+                sleep_ms(4).await;
+            }
+            sleep_ms(10_000).await;
+            let links = world.brokers.lock().links.clone();
+            let late = links.iter().filter(|link| {
+                link.next.is_some_and(|next| link.will_at > Some(links[next].accepted_at))
+            });
+            assert_eq!(late.count(), 0, "killed: {is_killed}");
+        });
+    }
+}
+
 /// Stops the first of two instances, and returns when it holds the will of the only device.
 async fn stop_with_a_hold(world: &Arc<World>) {
     world.populate([(Device { absence: None, ..Device::with_will(0) }, Some(0))], 1).await;

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_gossip::QueryPurpose;
+use tidegate_gossip::{Cluster, QueryPurpose};
 use tidegate_runtime::clock::now;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::members::view::{ClusterView, Member, MemberState};
@@ -29,54 +29,111 @@ const FIRST_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long a will that is due waits for a member that does not reply.
 pub(super) const PATIENCE: Duration = Duration::from_secs(6);
 
-/// The connections with these keys that other members have accepted since the given times. Lost members are asked, too: after a stall of this
-/// process, all seem lost. A member that is alive or was just lost is asked again, because it may have the client.
-/// `due_at`: when the first of their wills was due.
+/// A reply of this age is repeated before a will is published. It is well above a round trip, and
+/// below [`FIRST_TIMEOUT`], so any wait for a silent member outdates the other replies.
+const OUTDATED_AFTER: Duration = Duration::from_millis(200);
+
+/// The latest reply of one member.
+struct MemberReply {
+    from: SocketAddr,
+    received_at: Instant,
+    found: Vec<FoundClient>,
+}
+
+/// A search for some clients on the other members.
+struct ClientSearch {
+    /// The keys of the clients, each with the time of its close.
+    clients: Vec<(WillKey, Instant)>,
+    /// At most one for each member: a connection that counted twice would cancel two wills.
+    replies: Vec<MemberReply>,
+}
+
+/// The connections with these keys that other members have accepted since the given times.
+///
+/// Lost members are asked, too: after a stall of this process, all seem lost. A member that is
+/// alive or was just lost is asked until [`PATIENCE`] after `due_at`, when the first of the wills
+/// was due, because it may have the client.
 pub(super) async fn find_clients(
     membership: &Membership,
     clients: Vec<(WillKey, Instant)>,
     due_at: Instant,
 ) -> Vec<FoundClient> {
-    let (mut connected, mut replied) = (Vec::new(), Vec::new());
-    let (mut span, mut asked_from) = (FIRST_TIMEOUT, None);
-    while !clients.is_empty()
-        && let Some(cluster) = membership.ready_within(PATIENCE).await
-    {
-        cluster.introduced().await;
-        // After an upgrade, this process has another address, and the replies to the former one have gone to the new process.
-        let is_first = asked_from.replace(cluster.addr()) != Some(cluster.addr());
-        let view = Arc::clone(&cluster.view().borrow());
-        let silent = members_to_ask(&view, &replied, is_first);
-        if silent.is_empty() {
-            break;
-        }
-        let ends_at = now() + span;
-        let aged = clients.iter().map(|(key, since)| (*key, age_ms(*since)));
-        let request = WillRequest::Connected(aged.chain([WANTS_CONNECTIONS]).collect()).encode();
-        if let Ok(mut replies) = cluster.inquire(QueryPurpose::Will, request, silent.clone(), span)
-        {
-            while let Ok(Some(reply)) = timeout(span, replies.recv()).await {
-                replied.push(reply.from);
-                let found = serde_json::from_str::<Vec<FoundClient>>(&reply.text);
-                connected.extend(found.into_iter().flatten().map(|found| (found, now())));
-            }
-        }
-        span = (span * 2).min((due_at + PATIENCE).saturating_duration_since(ends_at));
-        if silent.iter().all(|addr| replied.contains(addr)) || span < FIRST_TIMEOUT {
-            break;
-        }
-        // The query may have been refused at once.
-        sleep_until(ends_at.into()).await;
-    }
-    connected.into_iter().map(|(found, at)| found.older_by(age_ms(at))).collect()
+    let mut search = ClientSearch { clients, replies: Vec::new() };
+    search.ask_all(membership, due_at).await;
+    search.refresh(membership).await;
+    let connected = search.replies.into_iter().flat_map(|reply| {
+        reply.found.into_iter().map(move |found| found.older_by(age_ms(reply.received_at)))
+    });
+    connected.collect()
 }
 
-fn members_to_ask(view: &ClusterView, replied: &[SocketAddr], is_first: bool) -> Vec<SocketAddr> {
-    let is_meant = |member: &&Member| {
+impl ClientSearch {
+    /// Returns when all members have replied, or the silent ones have had their time.
+    async fn ask_all(&mut self, membership: &Membership, due_at: Instant) {
+        let mut span = FIRST_TIMEOUT;
+        let mut asked_from = None;
+        while !self.clients.is_empty()
+            && let Some(cluster) = membership.ready_within(PATIENCE).await
+        {
+            cluster.introduced().await;
+            // After an upgrade, this process has another address, and the replies to the former
+            // one have gone to the new process.
+            let is_first = asked_from.replace(cluster.addr()) != Some(cluster.addr());
+            let view = Arc::clone(&cluster.view().borrow());
+            let mut silent = members_to_ask(&view, is_first);
+            silent.retain(|addr| !self.has_reply(*addr));
+            if silent.is_empty() {
+                break;
+            }
+            let ends_at = now() + span;
+            self.ask(&cluster, silent.clone(), span).await;
+            span = (span * 2).min((due_at + PATIENCE).saturating_duration_since(ends_at));
+            if silent.iter().all(|addr| self.has_reply(*addr)) || span < FIRST_TIMEOUT {
+                break;
+            }
+            // The query may have been refused at once.
+            sleep_until(ends_at.into()).await;
+        }
+    }
+
+    /// Asks those members once more that replied before the wait for a silent one. A client may
+    /// have come back to them meanwhile, and its will must not follow it. A member that does not
+    /// reply now keeps its earlier reply.
+    async fn refresh(&mut self, membership: &Membership) {
+        let outdated =
+            self.replies.iter().filter(|reply| now() >= reply.received_at + OUTDATED_AFTER);
+        let outdated: Vec<_> = outdated.map(|reply| reply.from).collect();
+        if !outdated.is_empty()
+            && let Some(cluster) = membership.ready_within(FIRST_TIMEOUT).await
+        {
+            self.ask(&cluster, outdated, FIRST_TIMEOUT).await;
+        }
+    }
+
+    /// Sends one query, and stores the replies that come within `span`.
+    async fn ask(&mut self, cluster: &Cluster, members: Vec<SocketAddr>, span: Duration) {
+        let aged = self.clients.iter().map(|(key, since)| (*key, age_ms(*since)));
+        let request = WillRequest::Connected(aged.chain([WANTS_CONNECTIONS]).collect()).encode();
+        let Ok(mut replies) = cluster.inquire(QueryPurpose::Will, request, members, span) else {
+            return;
+        };
+        while let Ok(Some(reply)) = timeout(span, replies.recv()).await {
+            let found = serde_json::from_str(&reply.text).unwrap_or_default();
+            self.replies.retain(|earlier| earlier.from != reply.from);
+            self.replies.push(MemberReply { from: reply.from, received_at: now(), found });
+        }
+    }
+
+    fn has_reply(&self, member: SocketAddr) -> bool {
+        self.replies.iter().any(|reply| reply.from == member)
+    }
+}
+
+fn members_to_ask(view: &ClusterView, is_first: bool) -> Vec<SocketAddr> {
+    let meant = view.members.iter().filter(|member| {
         if is_first { member.state != MemberState::Gone } else { can_reply(member) }
-    };
-    let meant = view.members.iter().filter(is_meant).map(|member| member.addr);
-    meant.filter(|addr| !replied.contains(addr)).collect()
+    });
+    meant.map(|member| member.addr).collect()
 }
 
 fn can_reply(member: &Member) -> bool {
