@@ -268,6 +268,7 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
             failing: failing.or_else(|| {
                 hangs.then(|| client_failures(view.since, ConnectFailure::ConnackTimeout))
             }),
+            refusal_at_limit: view.refusal_at_limit.map(|last| client_failures(view.since, last)),
             answered_ago_ms: report.traffic.last_success.map(ms_since),
             answers: recent.answer_times.count().into(),
             connack_ms: recent.answer_times.quantile(0.5).map_or(0, ms),

@@ -393,8 +393,8 @@ fn outlier(table: &ConfigTable<'_>) -> OutlierSettings {
         ejection: table.key(
             "ejection",
             duration(ms(100)..=s(HOUR)).or(default.ejection),
-            "Length of the first ejection. Each further one is twice as long. Ejections for refusing clients double only if you change \
-             this key or ejection_max.",
+            "Length of the first ejection. Each further one is twice as long, except that a broker that is full or refuses \
+             clients is always ejected for this time.",
         ),
         ejection_max: table.key(
             "ejection_max",

@@ -124,7 +124,7 @@ fn the_judge_fails_proxies_that_favour_one_broker() {
 fn the_judge_fails_an_ejection_that_outlasts_a_full_broker() {
     let conduct = Conduct { limit: Some((2, Refusal::CloseUnread)), ..Conduct::default() };
     let scenario = Scenario { newcomers: 150, ..Scenario::example(1, conduct, Fleet::Steady(2)) };
-    let faults = faults_with(scenario.clone(), "outlier.ejection_max = '4m'");
+    let faults = faults_with(scenario.clone(), "outlier.ejection = '4m'");
     println!("{faults:?}");
     assert!(faults.contains_key(&Measure::FinalSpread));
     assert_eq!(faults_with(scenario, ""), BTreeMap::new());

@@ -29,7 +29,7 @@ pub struct OutlierSettings {
     pub failures: u32,
     /// `window`: failures older than this do not count, 1s to 1h, default 30s.
     pub window: Duration,
-    /// `ejection`: duration of the first ejection, which doubles each time, default 5s.
+    /// `ejection`: duration of the first ejection, and of each for a full broker, default 5s.
     pub ejection: Duration,
     /// `ejection_max`: maximum duration of an ejection, default 5m.
     pub ejection_max: Duration,
@@ -55,12 +55,6 @@ impl Default for OutlierSettings {
 }
 
 impl OutlierSettings {
-    /// Times that an operator has chosen apply to every ejection.
-    fn has_default_times(&self) -> bool {
-        let default = Self::default();
-        self.ejection == default.ejection && self.ejection_max == default.ejection_max
-    }
-
     /// How many of this number of endpoints may be ejected at once: the share rounded down, but at least one of two or more, unless the
     /// share is 0.
     #[expect(
@@ -247,7 +241,7 @@ impl Outlier {
         rng: &mut fastrand::Rng,
     ) {
         self.decay_level(settings, now);
-        if failure.may_be_limit() && settings.has_default_times() {
+        if failure.may_be_limit() {
             self.ejection = settings.ejection;
             self.brief_in_row = self.brief_in_row.saturating_add(1);
         } else {
@@ -530,22 +524,27 @@ mod tests {
     }
 
     #[test]
-    fn a_full_broker_is_ejected_for_five_seconds_at_a_time_unless_a_time_is_set() {
+    fn each_ejection_of_a_full_broker_lasts_as_long_as_the_first() {
         use ConnectFailure::{ClosedUnread, ConnackUnavailable, UpgradeRefused};
-        for (failure, max_s, is_brief) in [
-            (ClosedUnread, 300, true),
-            (ConnackUnavailable(3), 300, true),
-            (UpgradeRefused(503), 300, true),
-            (UpgradeRefused(404), 300, false),
-            (ClosedUnread, 60, false),
+        for (failure, first_s, max_s, is_constant) in [
+            (ClosedUnread, 5, 300, true),
+            (ConnackUnavailable(3), 5, 300, true),
+            (UpgradeRefused(503), 5, 300, true),
+            (UpgradeRefused(404), 5, 300, false),
+            (ClosedUnread, 5, 60, true),
+            (ClosedUnread, 1, 300, true),
+            (ClosedUnread, 15, 300, true),
         ] {
             let mut fixture = Fixture::new();
+            fixture.settings.ejection = Duration::from_secs(first_s);
             fixture.settings.ejection_max = Duration::from_secs(max_s);
             for seconds in [0.0, 20.0, 40.0] {
                 fixture.outlier.tick(fixture.at(seconds));
-                while !fixture.fail(seconds, failure) {}
+                assert!((0..10).any(|_| fixture.fail(seconds, failure)));
             }
-            assert_eq!(fixture.outlier.tick(fixture.at(45.0)), is_brief, "{failure:?}");
+            let until = fixture.at(40.0) + fixture.settings.ejection;
+            let phase = fixture.outlier.phase();
+            assert_eq!(phase == OutlierPhase::Ejected { until }, is_constant, "{failure:?}");
         }
     }
 

@@ -69,6 +69,9 @@ pub struct EndpointSnapshot {
     pub first_up_at: Option<Instant>,
     /// The last attempts of clients, if they failed, whatever the state is.
     pub failing: Option<FailureStreak>,
+    /// How it refuses clients, if its latest failures were those of a broker at a limit. Unlike
+    /// `failing`, this outlasts a success.
+    pub refusal_at_limit: Option<ConnectFailure>,
     /// Drained by an operator, on this member or another.
     pub drain: bool,
     /// Its name has two addresses, and with strict affinity the other one stands for the broker.
@@ -110,6 +113,7 @@ impl EndpointSnapshot {
             failure: None,
             first_up_at: None,
             failing: None,
+            refusal_at_limit: None,
             drain: false,
             is_spare_address: false,
             reported_health: ReportedHealth::Unproven,

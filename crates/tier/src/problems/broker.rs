@@ -34,11 +34,16 @@ fn failure_of(view: &BrokerCondition) -> Option<FailureKind> {
 /// Whether it turns new clients away and serves those that it has. At their limit of connections, brokers close without reading.
 /// One that reads the CONNECT first may have a broken login instead.
 fn is_at_limit(view: &BrokerCondition) -> bool {
-    match failure_of(view) {
+    match failure_of(view).or_else(|| Some(recent_refusal(view)?.kind)) {
         Some(FailureKind::Full | FailureKind::RateExceeded) => true,
         Some(FailureKind::Closes) => view.connections > 0,
         _ => false,
     }
+}
+
+/// How a broker at a limit has refused clients recently, even if it has just filled a free place.
+fn recent_refusal(view: &BrokerCondition) -> Option<&ClientFailures> {
+    view.refusal_at_limit.as_ref().filter(|_| view.failures > 0)
 }
 
 impl<'b> TierBroker<'b> {
@@ -115,7 +120,11 @@ impl<'b> TierBroker<'b> {
     }
 
     pub(super) fn at_limit(&'b self) -> Option<BrokerFault<'b>> {
-        self.fault(|view| self.failure_reason(view).filter(|_| is_at_limit(view)))
+        self.fault(|view| {
+            let reason = self.failure_reason(view);
+            let reason = reason.or_else(|| Some(recent_refusal(view)?.last.clone()));
+            reason.filter(|_| is_at_limit(view))
+        })
     }
 
     pub(super) fn fails(&'b self) -> Option<BrokerFault<'b>> {

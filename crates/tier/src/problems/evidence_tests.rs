@@ -16,6 +16,12 @@ fn failing_as(broker: &mut BrokerCondition, kind: FailureKind) {
         Some(ClientFailures { kind, last: "x".into(), hint: String::new(), for_s: 12 });
 }
 
+fn was_full(broker: &mut BrokerCondition, recent_failures: u64) {
+    let refusal = ClientFailures { kind: FailureKind::Full, ..ClientFailures::default() };
+    broker.refusal_at_limit = Some(refusal);
+    broker.failures = recent_failures;
+}
+
 fn all_close(tier: &mut Tier, proof: SettingsProof) {
     brokers(tier, &[0, 1, 2], |broker| failing_as(broker, FailureKind::Closes));
     for member in tier {
@@ -131,6 +137,16 @@ pub(super) const EVIDENCE: &[Incident] = &[
             });
         },
         &[(C::BrokerFull, Warn, "broker 10.0.0.1:1883 is full or busy")],
+    ),
+    incident(
+        "a full broker has just filled a free place",
+        |tier| brokers(tier, &[0], |broker| was_full(broker, 3)),
+        &[(C::BrokerFull, Warn, "broker 10.0.0.1:1883 is full or busy")],
+    ),
+    incident(
+        "a broker that was full has refused nobody for a while",
+        |tier| brokers(tier, &[0], |broker| was_full(broker, 0)),
+        &[],
     ),
     incident(
         "a healthy broker is still ejected for being busy while another one stalled",

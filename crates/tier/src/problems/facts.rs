@@ -100,6 +100,8 @@ pub struct BrokerCondition {
     pub connections: u64,
     /// The last clients have all failed on it.
     pub failing: Option<ClientFailures>,
+    /// How it refused the recent `failures`, if it is at a limit. Others may have got in between.
+    pub refusal_at_limit: Option<ClientFailures>,
     /// Milliseconds since it last answered a client, if only with a refusal.
     pub answered_ago_ms: Option<u64>,
     /// Clients that it answered recently.

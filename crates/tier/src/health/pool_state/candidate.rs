@@ -1,6 +1,7 @@
 //! One endpoint of a pool: collects all verdicts on it, and publishes its view. `state` has the rules between the two.
 
 use super::good_probes::GoodProbes;
+use super::limit::LimitWatch;
 use super::newcomer::Newcomer;
 use super::state::Cause;
 use super::streak::Streak;
@@ -41,6 +42,7 @@ pub(super) struct Candidate {
     accepts_probe: bool,
     /// Failures of clients since the last success.
     pub(super) streak: Streak,
+    pub(super) limit: LimitWatch,
     pub(super) good_probes: GoodProbes,
     pub(super) newcomer: Newcomer,
     /// What the routing probe means for it now.
@@ -68,6 +70,7 @@ impl Candidate {
             is_silent: false,
             accepts_probe: false,
             streak: Streak::default(),
+            limit: LimitWatch::default(),
             good_probes: GoodProbes::default(),
             newcomer: Newcomer::default(),
             standing: RoutingStanding::Unjudged,
@@ -293,6 +296,7 @@ impl Candidate {
             || self.is_evacuating_for_most() != view.evacuating_since.is_some()
             || self.peers.evacuating != view.evacuating_for_peers
             || self.streak.published != view.failing
+            || self.limit.refusal() != view.refusal_at_limit
     }
 
     /// Whether the latency of its probes differs from the view.
@@ -365,6 +369,7 @@ impl Candidate {
         view.evacuating_since = is_evacuating.then(|| view.evacuating_since.unwrap_or(now));
         view.evacuating_for_peers = self.peers.evacuating;
         view.failing = self.streak.published;
+        view.refusal_at_limit = self.limit.refusal();
         view.latency = latency;
         view.share = self.slowness.0;
         effects.changed = true;

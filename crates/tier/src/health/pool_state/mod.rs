@@ -7,6 +7,7 @@
 mod address_pairs;
 mod candidate;
 mod good_probes;
+mod limit;
 mod newcomer;
 mod notice;
 mod state;
@@ -155,6 +156,9 @@ impl PoolState {
                 });
                 self.connect_failed(id, failure, &context, now, &mut effects);
                 effects.notices = self.record_failure(id, failure, traffic, now);
+                if let Some(candidate) = self.candidates.get_mut(&id) {
+                    candidate.limit.blamed(failure, now);
+                }
             }
             PoolEvent::ConnectFailedLate(id, failure, client) => {
                 let candidate = self.candidates.get(&id);

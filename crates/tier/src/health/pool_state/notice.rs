@@ -96,6 +96,7 @@ impl PoolState {
         let own = traffic.iter().find(|endpoint| endpoint.id == id);
         let is_quiet = quiet(own.and_then(|endpoint| endpoint.last_success));
         candidate.streak.failed(failure, is_quiet, now);
+        candidate.limit.failed(failure, candidate.streak.length, now);
         candidate.good_probes.restart();
         if pool_is_quiet {
             let streaks = self.candidates.values().map(|candidate| candidate.streak.length);

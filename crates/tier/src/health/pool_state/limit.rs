@@ -1,0 +1,41 @@
+//! Whether a broker is still at a limit of its own, although it accepts a client now and then.
+//!
+//! A full broker fills each place that becomes free. That ends its streak of failures and its
+//! ejection, and both take seconds to return. Without this memory, its problem would end each time.
+
+use crate::event::ConnectFailure;
+use crate::health::snapshot::FAILURE_STREAK_MIN;
+use std::time::{Duration, Instant};
+
+/// A refusal after a longer pause no longer continues a limit. Its problem has ended by then.
+const PAUSE_MAX: Duration = Duration::from_secs(20);
+
+/// The last refusal of a broker that has been found at a limit.
+#[derive(Debug, Default)]
+pub(super) struct LimitWatch {
+    last: Option<(ConnectFailure, Instant)>,
+}
+
+impl LimitWatch {
+    /// Records a failure that is the last of `streak` in a row. Only a streak shows a limit.
+    pub(super) fn failed(&mut self, failure: ConnectFailure, streak: u32, now: Instant) {
+        if streak >= FAILURE_STREAK_MIN {
+            self.last = failure.may_be_limit().then_some((failure, now));
+        } else {
+            self.last.take_if(|(_, at)| now > *at + PAUSE_MAX);
+        }
+    }
+
+    /// Records a failure of a client that another broker has accepted, which confirms a limit.
+    /// Other single failures do not: a client that is over its quota may retry for ever.
+    pub(super) fn blamed(&mut self, failure: ConnectFailure, now: Instant) {
+        if self.last.is_some() {
+            self.last = failure.may_be_limit().then_some((failure, now));
+        }
+    }
+
+    /// How the broker refuses clients. No timer ends this, so it only explains recent failures.
+    pub(super) fn refusal(&self) -> Option<ConnectFailure> {
+        self.last.map(|(failure, _)| failure)
+    }
+}
