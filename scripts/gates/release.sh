@@ -3,8 +3,8 @@
 #
 # Each section is one row of the gate's table. It has one test, or uses `each`, so that a failure hides no other one.
 
-# The release before the last one, which is the default of scripts/package/build-released.sh.
-OLDER_RELEASE=252ed7ba
+# The releases before the last one, which is the default of scripts/package/build-released.sh: 0.2.0 and 0.1.0.
+OLDER_RELEASES=(f0696839 252ed7ba)
 
 # The gate keeps its own when it is resumed.
 SEED=${SEED:-$(date +%s)000}
@@ -85,7 +85,7 @@ run_helpers() {
     ./scripts/sim.sh --build
     last_release
     # The tests on Kubernetes upgrade from the first chart.
-    each ./scripts/package/build-released.sh "$OLDER_RELEASE" c892cfc
+    each ./scripts/package/build-released.sh "${OLDER_RELEASES[@]}" c892cfc
 }
 
 # It cannot run in the background, because the engine's compiler would not give way to the tests.
@@ -205,10 +205,12 @@ acceptance_with() {
     in_real_time acceptance "${options[@]}" -m "$1"
 }
 
-run_older() {
+run_older() { each mixed_tier_with "${OLDER_RELEASES[@]}"; }
+
+mixed_tier_with() {
     local older
-    older=$(./scripts/package/build-released.sh "$OLDER_RELEASE")
-    requires "commit $OLDER_RELEASE" test -n "$older" || return 0
+    older=$(./scripts/package/build-released.sh "$1")
+    requires "commit $1" test -n "$older" || return 0
     RELEASED=$older isolated acceptance --quick -k mixed_tier
 }
 

@@ -344,11 +344,18 @@ lists 127.0.0.2 1 192.0.2.9 bans || fail "the ban is lost"
 ask 127.0.0.2 undrain 127.0.0.1:1883 >/dev/null
 within dpkg --purge tidegate >/dev/null
 
-# runs PACKAGE: whether the service runs the version of that package.
-runs() { [[ $(within tidegate status --json | tr -d ' ') == *"\"version\":\"$(within dpkg-deb --field "$1" Version)\""* ]]; }
+# runs PACKAGE: whether the service runs the binary of that package. Until the next release has its number, both have the same version.
+runs() {
+    # shellcheck disable=SC2016 # The container's shell expands it.
+    within sh -c 'dpkg-deb --fsys-tarfile "$0" | tar --extract --to-stdout ./usr/bin/tidegate | cmp - /usr/bin/tidegate' "$1" &&
+        [[ $(within tidegate status --json | tr -d ' ') == *"\"version\":\"$(within dpkg-deb --field "$1" Version)\""* ]]
+}
 # apt_takes_over PACKAGE: installs it as an operator's script would, with nobody to answer a question.
 apt_takes_over() {
-    within apt-get install --yes --allow-downgrades "$1" >"$state/log" 2>&1 || { cat "$state/log" >&2 && fail "apt-get install $1"; }
+    local old
+    old=$(main_pid)
+    within apt-get install --yes --allow-downgrades --reinstall "$1" >"$state/log" 2>&1 || { cat "$state/log" >&2 && fail "apt-get install $1"; }
+    wait_until "another process" succeeded "$old"
     wait_until "the version of $1" runs "$1"
     # shellcheck disable=SC2016 # The container's shell expands it.
     wait_until "the end of the old process" within sh -c '[ "$(pgrep --count --exact tidegate)" = 1 ]'

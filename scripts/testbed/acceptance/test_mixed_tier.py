@@ -311,10 +311,11 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
                 "wills": len(site.ledger.wills),
                 "instances with other orders": sum(map(operator.ne, await stored_orders(site), orders)),
             }
-            versions = {(await member.get("status"))["version"] for member in site.tier.instances}
+            # Until the next release has its number, only the commits differ.
+            versions = {"{version} (commit {commit})".format_map(await member.get("status")) for member in site.tier.instances}
             print(f"\n{way} to {', '.join(versions)} under {len(site.clients)} clients with wills: {harm}")
             assert not any(harm.values())
-            assert versions == {(await call(next_binary, "version")).stdout.split()[1]}
+            assert versions == {(await call(next_binary, "version")).stdout.strip().removeprefix("tidegate ")}
         assert site.tier.logged_errors() == []
 
         # With all instances stopped, only the files have the orders. Each release reads those of the other.
