@@ -74,8 +74,8 @@ python3 scripts/package/package-files.py "$root"
 python3 scripts/package/licenses.py "$root/licenses" ${rust_target:+"$rust_target"}
 tar --create --gzip --owner 0 --group 0 --file "$out/$name.tar.gz" --directory "$stage" "$name"
 
-# A chart's package is a tarball of its folder. The alerts and the dashboard in it are links.
-tar --create --gzip --owner 0 --group 0 --dereference --file "$out/tidegate-$version.tgz" --directory deploy/helm tidegate
+# A chart's package is a tarball of its folder.
+tar --create --gzip --owner 0 --group 0 --file "$out/tidegate-$version.tgz" --directory deploy/helm tidegate
 
 ./scripts/build-deb.sh --binary "$binary" --out "$out"
 python3 scripts/package/sbom.py "$root/tidegate" ${rust_target:+"$rust_target"} >"$out/$name.cdx.json"
