@@ -99,9 +99,9 @@ async fn commands_fail_for_a_silent_member_and_orders_wait_for_it() {
 #[tokio::test]
 async fn commands_fail_for_a_member_that_was_lost_before_the_asked_instance_started() {
     let (_brokers, broker, mut tier) = new_tier().await;
-    let (second, third) = (format!("\"{}:7946\"]", tier.ip(1)), tier.ip(2));
+    let (second, third) = (format!("\"{}\"]", tier.gossip(1)), tier.gossip(2));
     let all_seeds =
-        |text: &mut String| *text = text.replace(&second, &format!("\"{third}:7946\", {second}"));
+        |text: &mut String| *text = text.replace(&second, &format!("\"{third}\", {second}"));
     tier.spawn(1, all_seeds);
     tier.spawn(2, all_seeds);
     tier.wait_members(1, 2).await;
@@ -124,7 +124,7 @@ async fn commands_warn_of_a_seed_that_has_not_answered_yet() {
     let (_brokers, _, mut tier) = new_tier().await;
     tier.spawn(0, |_| {});
     tier.wait_eligible(0, 2).await;
-    let seed = format!("{}:7946", tier.ip(1));
+    let seed = tier.gossip(1).to_string();
     let members = async || tier.json(0, "/api/v1/members").await;
     // On a slow machine it is missing by now.
     let is_known = |all: &Value| all["awaited"][0] == seed || all["missing"][0]["address"] == seed;
@@ -162,11 +162,12 @@ async fn commands_only_warn_of_a_lost_member_that_dns_no_longer_lists() {
     let dns = DnsServer::start(([127, 0, 0, 1], 0).into()).await.unwrap();
     let addresses = [0, 1, 2].map(|index| tier.ip(index));
     dns.set_a("tier.test", addresses.to_vec(), 1);
-    let written = format!("\"{}:7946\", \"{}:7946\"", addresses[0], addresses[1]);
+    let written = tier.seeds();
+    let by_name = format!("\"dns+a://tier.test:{}\"", tier.gossip(0).port());
     let servers = format!("dns = {{ servers = [\"{}\"], ttl_floor = \"1s\" }}\n", dns.addr());
     for index in 0..3 {
         tier.spawn(index, |text| {
-            *text = servers.clone() + &text.replace(&written, "\"dns+a://tier.test:7946\"");
+            *text = servers.clone() + &text.replace(&written, &by_name);
         });
     }
     wait_formed(&tier).await;
@@ -189,22 +190,22 @@ async fn commands_only_warn_of_a_lost_member_that_dns_no_longer_lists() {
 #[ignore = "depends on real time"]
 async fn a_seed_is_missing_unless_a_member_answers_there() {
     let (_brokers, _, mut tier) = new_tier().await;
-    let [first, second, third] = [0, 1, 2].map(|index| tier.ip(index));
-    let port = crate::running::free_port().port();
-    let seeds = format!("\"{first}:7946\", \"{third}:7946\", \"{third}:{port}\"");
-    let written = format!("\"{first}:7946\", \"{second}:7946\"");
+    let [first, second, third] = [0, 1, 2].map(|index| tier.gossip(index));
+    let port = crate::ports::claim();
+    let seeds = format!("\"{first}\", \"{third}\", \"{}:{port}\"", third.ip());
+    let written = tier.seeds();
     tier.spawn(0, |text| *text = text.replace(&written, &seeds));
-    let bind = format!("bind = \"0.0.0.0:{port}\", advertise = \"{second}:{port}\"");
+    let bind = format!("bind = \"0.0.0.0:{port}\", advertise = \"{}:{port}\"", second.ip());
     tier.spawn(1, |text| {
-        *text = text.replace(&written, &seeds).replace(&format!("bind = \"{second}:7946\""), &bind);
+        *text = text.replace(&written, &seeds).replace(&format!("bind = \"{second}\""), &bind);
     });
     tier.wait_members(0, 2).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
     wait_for_problem(&tier, "instance_missing", "warn").await;
     let missing = tier.json(0, "/api/v1/members").await["missing"].clone();
-    assert!(missing[0]["address"] == format!("{third}:7946") && missing[1].is_null(), "{missing}");
-    assert_eq!(members_line(&tier, &format!("{third}:7946")).await[2..4], ["missing", "?"]);
-    let sample = format!("tidegate_cluster_seed_missing{{address=\"{third}:7946\"}}");
+    assert!(missing[0]["address"] == third.to_string() && missing[1].is_null(), "{missing}");
+    assert_eq!(members_line(&tier, &third.to_string()).await[2..4], ["missing", "?"]);
+    let sample = format!("tidegate_cluster_seed_missing{{address=\"{third}\"}}");
     assert!(tier.metric(0, &sample).await > 0.0);
     let output = tier.output(0, &["reload", "--all"]).await;
     let warning = String::from_utf8_lossy(&output.stderr);

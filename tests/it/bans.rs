@@ -16,7 +16,7 @@ pub(super) async fn connect(tier: &Tier, index: usize, from: &str) -> Option<Tcp
     let socket = TcpSocket::new_v4().unwrap();
     let from: IpAddr = from.parse().unwrap();
     socket.bind(SocketAddr::new(from, 0)).unwrap();
-    let target = SocketAddr::from((tier.ip(index), 1883));
+    let target = tier.mqtt(index);
     let mut stream = socket.connect(target).await.ok()?;
     let connect = Connect::new(Version::V311, &format!("from-{from}")).bytes();
     stream.write_all(&connect).await.ok()?;
@@ -115,8 +115,8 @@ async fn changed_address_lists_are_loaded_and_allowed_addresses_are_always_admit
     assert!(connect(&tier, 0, "127.7.0.2").await.is_none());
     let (_, status) = run_cli(&tier, 0, &["status"]);
     assert!(status.contains("changed deny_file of listener"), "{status}");
-    let refused = format!("tidegate_address_lists_refused{{listener=\"{}:1883\"}}", tier.ip(0));
-    assert_eq!(metric((tier.ip(0), 9090).into(), &refused).await.to_string(), "1");
+    let refused = format!("tidegate_address_lists_refused{{listener=\"{}\"}}", tier.mqtt(0));
+    assert_eq!(metric(tier.admin(0), &refused).await.to_string(), "1");
 
     // It does not block updates of the other file either. A list without a newline at the end may still be incomplete, so it is not loaded
     // yet.
@@ -133,7 +133,7 @@ async fn changed_address_lists_are_loaded_and_allowed_addresses_are_always_admit
 
 /// Opens `count` connections and returns how many are accepted. On the same host this is known when `connect` returns.
 fn count_accepted(tier: &Tier, from: &str, count: usize) -> usize {
-    let target = SocketAddr::from((tier.ip(0), 1883));
+    let target = tier.mqtt(0);
     let from = SocketAddr::new(from.parse().unwrap(), 0);
     let attempts = (0..count).map(|_| {
         let kind = socket2::Type::STREAM.nonblocking();
@@ -164,8 +164,8 @@ async fn a_banned_source_that_retries_is_dropped_silently_until_the_unban() {
     wait::until("most are dropped", || count_accepted(&tier, "127.7.0.9", 100) < 40).await;
     assert_eq!(count_accepted(&tier, "127.7.1.9", 100), 100);
     assert!(connect(&tier, 0, "127.7.1.9").await.is_some());
-    let sample = format!("tidegate_silent_drops_total{{listener=\"{}:1883\"}}", tier.ip(0));
-    assert!(metric((tier.ip(0), 9090).into(), &sample).await >= 1.0);
+    let sample = format!("tidegate_silent_drops_total{{listener=\"{}\"}}", tier.mqtt(0));
+    assert!(metric(tier.admin(0), &sample).await >= 1.0);
 
     // A single attempt gets a refusal.
     let client = async |from: &str| Ok(connect(&tier, 0, from).await);
@@ -202,7 +202,7 @@ async fn send_and_read(tier: &Tier, index: usize, from: &str, bytes: &[u8]) -> V
     socket.bind(SocketAddr::new(from, 0)).unwrap();
     let mut received = Vec::new();
     let exchange = async {
-        let mut stream = socket.connect((tier.ip(index), 1883).into()).await?;
+        let mut stream = socket.connect(tier.mqtt(index)).await?;
         stream.write_all(bytes).await?;
         stream.read_to_end(&mut received).await
     };

@@ -36,7 +36,8 @@ fn set_mebibytes(folder: &Folder, file: &str, mebibytes: u64) {
 /// Starts a process that uses 40 of 128 MiB, and returns it with its listener. `None`: the test has to be skipped.
 fn start(folder: &Folder, broker: SocketAddr) -> Option<(RunningBinary, SocketAddr)> {
     let may_mount = in_cgroup(folder).arg("true").output().is_ok_and(|done| done.status.success());
-    if machine::skips(!may_mount, "unavoidable", "no right to a mount namespace") {
+    let reason = "no right to a mount namespace; run as root, or allow user namespaces";
+    if machine::skips(!may_mount, "unavoidable", reason) {
         return None;
     }
     set_mebibytes(folder, "memory.max", 128);

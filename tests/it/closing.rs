@@ -78,7 +78,7 @@ async fn brokers() -> [FakeBroker; 2] {
 }
 
 async fn api(tier: &Tier, index: usize, method: &str, path: &str) -> (u16, Value) {
-    let admin = SocketAddr::from((tier.ip(index), 9090));
+    let admin = tier.admin(index);
     let (status, body) = http_request(admin, method, &format!("/api/v1/{path}")).await;
     (status, serde_json::from_str(&body).unwrap())
 }
@@ -290,12 +290,7 @@ async fn empty_waits_for_clients_with_kept_sessions_and_counts_those_that_stay_a
     }
     set_drain(&tier, 2, brokers[1].addr(), false).await;
     let mut command = Command::new(BINARY);
-    command.args([
-        "empty",
-        &brokers[0].addr().to_string(),
-        "--admin",
-        &format!("{}:9090", tier.ip(0)),
-    ]);
+    command.args(["empty", &brokers[0].addr().to_string(), "--admin", &tier.admin(0).to_string()]);
     let began = Instant::now();
     let emptying = tokio::task::spawn_blocking(move || command.output().unwrap());
     fleet.wait_closed(3).await;
@@ -327,11 +322,12 @@ async fn empty_for_one_pool_leaves_the_clients_of_another_on_all_members() {
     let [broker, _other] = brokers().await;
     let endpoints = format!("endpoints = [\"{}\"]", broker.addr());
     let mut tier = Tier::new(&endpoints);
-    let second = SocketAddr::from((tier.ip(1), 1884));
+    let port = crate::ports::claim();
+    let second = SocketAddr::from((tier.ip(1), port));
     for index in 0..2 {
         let ip = tier.ip(index);
         let more = format!(
-            "[pools.second]\n{endpoints}\n[[listeners]]\nbind = \"{ip}:1884\"\npool = \"second\"\n"
+            "[pools.second]\n{endpoints}\n[[listeners]]\nbind = \"{ip}:{port}\"\npool = \"second\"\n"
         );
         tier.spawn(index, |text| {
             *text = text.replace("protocol =", "pool = \"brokers\"\nprotocol =") + &more;

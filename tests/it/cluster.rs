@@ -1,8 +1,9 @@
 //! A tier of real processes that gossip over UDP: membership and shared connection counts.
 //!
-//! Every test has its own addresses, 127.0.X.1 to 127.0.X.3. Load and timing are measured by `scripts/testbed.sh fairness`.
+//! Every tier has its own addresses and ports. Load and timing are measured by `scripts/testbed.sh fairness`.
 
 use crate::live::run_cli;
+use crate::ports::{self, Network};
 use crate::running::{BINARY, RunningBinary};
 use crate::support::brokers::Broker;
 use crate::support::certs::Folder;
@@ -18,7 +19,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 pub(crate) struct Tier {
-    net: u8,
+    network: Network,
+    mqtt_port: u16,
+    admin_port: u16,
+    gossip_port: u16,
+    name_server_port: u16,
     folder: Folder,
     pool: String,
     running: [Option<RunningBinary>; 3],
@@ -27,9 +32,12 @@ pub(crate) struct Tier {
 impl Tier {
     /// `pool`: the TOML of the pool, including endpoints and health.
     pub(crate) fn new(pool: &str) -> Self {
-        static NEXT: AtomicU8 = AtomicU8::new(0);
         let tier = Self {
-            net: 150 + NEXT.fetch_add(1, Ordering::Relaxed),
+            network: Network::claim(),
+            mqtt_port: ports::claim(),
+            admin_port: ports::claim(),
+            gossip_port: ports::claim(),
+            name_server_port: ports::claim(),
             folder: Folder::new(),
             pool: pool.to_owned(),
             running: [None, None, None],
@@ -52,11 +60,33 @@ impl Tier {
     }
 
     pub(crate) fn ip(&self, index: usize) -> Ipv4Addr {
-        Ipv4Addr::new(127, 0, self.net, u8::try_from(index).unwrap() + 1)
+        self.network.host(u8::try_from(index).unwrap() + 1)
+    }
+
+    pub(crate) fn mqtt(&self, index: usize) -> SocketAddr {
+        (self.ip(index), self.mqtt_port).into()
+    }
+
+    pub(crate) fn admin(&self, index: usize) -> SocketAddr {
+        (self.ip(index), self.admin_port).into()
+    }
+
+    pub(crate) fn gossip(&self, index: usize) -> SocketAddr {
+        (self.ip(index), self.gossip_port).into()
+    }
+
+    /// Only an instance whose test adds `[name_server]` listens there.
+    pub(crate) fn name_server(&self, index: usize) -> SocketAddr {
+        (self.ip(index), self.name_server_port).into()
+    }
+
+    /// The entries of `cluster.seeds` as they are in each file, for a test that replaces them.
+    pub(crate) fn seeds(&self) -> String {
+        format!("\"{}\", \"{}\"", self.gossip(0), self.gossip(1))
     }
 
     pub(crate) fn dialer(&self, index: usize) -> Dialer {
-        Dialer::plain(SocketAddr::from((self.ip(index), 1883)))
+        Dialer::plain(self.mqtt(index))
     }
 
     fn write_keys(&self, name: &str, keys: &[&str]) {
@@ -64,21 +94,24 @@ impl Tier {
     }
 
     pub(crate) fn spawn(&mut self, index: usize, edit: impl FnOnce(&mut String)) {
-        let (ip, seed, pool) = (self.ip(index), self.ip(0), &self.pool);
-        let second = self.ip(1);
         let mut text = format!(
             r#"
 instance = {{ name = "lb-{index}", workers = 1 }}
-admin = {{ bind = "{ip}:9090" }}
+admin = {{ bind = "{admin}" }}
 log = {{ access = "off" }}
 drain = {{ delay = "0s", grace = "0s", rate = 1000000 }}
-cluster = {{ bind = "{ip}:7946", seeds = ["{seed}:7946", "{second}:7946"], keys_file = "gossip.keys" }}
+cluster = {{ bind = "{gossip}", seeds = [{seeds}], keys_file = "gossip.keys" }}
 [[listeners]]
-bind = "{ip}:1883"
+bind = "{mqtt}"
 protocol = "mqtt"
 [pools.brokers]
 {pool}
-"#
+"#,
+            admin = self.admin(index),
+            gossip = self.gossip(index),
+            seeds = self.seeds(),
+            mqtt = self.mqtt(index),
+            pool = self.pool,
         );
         edit(&mut text);
         let path = self.folder.write(&format!("lb-{index}.toml"), &text);
@@ -128,14 +161,14 @@ protocol = "mqtt"
 
     pub(crate) async fn output(&self, index: usize, args: &[&str]) -> Output {
         let mut command = Command::new(BINARY);
-        command.args(args).args(["--admin", &format!("http://{}:9090", self.ip(index))]);
+        command.args(args).args(["--admin", &format!("http://{}", self.admin(index))]);
         let output = tokio::task::spawn_blocking(move || command.output());
         output.await.unwrap().unwrap()
     }
 
     /// Body of a GET; empty while the instance does not answer.
     async fn get(&self, index: usize, path: &str) -> String {
-        get(SocketAddr::from((self.ip(index), 9090)), path).await.unwrap_or_default()
+        get(self.admin(index), path).await.unwrap_or_default()
     }
 
     pub(crate) async fn json(&self, index: usize, path: &str) -> Value {
@@ -270,10 +303,11 @@ async fn thirty_clients_over_three_instances_are_ten_per_broker() {
     let dns = DnsServer::start(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
     dns.set_a("tier.test", (0..3).map(|index| tier.ip(index)).collect(), 5);
     for index in 0..3 {
-        let seeds = format!("\"{}:7946\", \"{}:7946\"", tier.ip(0), tier.ip(1));
+        let seeds = tier.seeds();
+        let by_name = format!("\"dns+a://tier.test:{}\"", tier.gossip_port);
         let server = dns.addr();
         tier.spawn(index, |text| {
-            *text = text.replace(&seeds, "\"dns+a://tier.test:7946\"");
+            *text = text.replace(&seeds, &by_name);
             *text = text.replace(
                 "[[listeners]]",
                 &format!("dns = {{ servers = [\"{server}\"] }}\n[[listeners]]"),
@@ -336,11 +370,12 @@ async fn bursts_at_one_instance_after_the_other_fill_an_empty_broker() {
 
 #[tokio::test]
 async fn a_drain_waits_for_clients_of_all_members_on_a_broker_that_dns_has_dropped() {
-    let mut tier = Tier::new("discover = \"dns+a://brokers.test:1883\"");
-    let [gone, stays] = [11, 12].map(|last| Ipv4Addr::new(127, 0, tier.net, last));
+    let port = ports::claim();
+    let mut tier = Tier::new(&format!("discover = \"dns+a://brokers.test:{port}\""));
+    let [gone, stays] = [11, 12].map(|last| tier.network.host(last));
     let mut brokers = Vec::new();
     for broker in [gone, stays] {
-        let started = FakeBroker::start((broker, 1883).into(), Script::Serve);
+        let started = FakeBroker::start((broker, port).into(), Script::Serve);
         brokers.push(started.await.unwrap());
     }
     let dns = DnsServer::start(SocketAddr::from(([127, 0, 0, 1], 0)));
@@ -360,7 +395,7 @@ async fn a_drain_waits_for_clients_of_all_members_on_a_broker_that_dns_has_dropp
         clients.push(tier.connect(index).await.unwrap());
     }
     dns.set_a("brokers.test", vec![stays], 1);
-    let gone = format!("{gone}:1883");
+    let gone = format!("{gone}:{port}");
     for index in 0..3 {
         let what = format!("lb-{index} counts the clients of all on the broker that has gone");
         wait::until_async(&what, async || {
@@ -754,10 +789,10 @@ async fn a_host_check_reports_running_and_absent_members() {
         let output = tokio::task::spawn_blocking(move || check.output());
         String::from_utf8(output.await.unwrap().unwrap().stdout).unwrap()
     };
-    let present = format!("ok   lb-0 at {}:7946/udp answers; its clock is", tier.ip(0));
+    let present = format!("ok   lb-0 at {}/udp answers; its clock is", tier.gossip(0));
     // The command waits only a second for the answer.
     let stdout = wait::for_value(&present, check, |stdout| stdout.contains(&present)).await;
-    let absent = format!("ok   {}:7946/udp is this host, and no instance", tier.ip(1));
+    let absent = format!("ok   {}/udp is this host, and no instance", tier.gossip(1));
     assert!(stdout.contains(&absent), "{stdout}");
 }
 

@@ -246,7 +246,7 @@ async fn watch_repeats_until_stdout_closes_and_survives_a_restart_of_the_instanc
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve);
     let broker = broker.await.unwrap();
     let mut tier = Tier::start(&format!("endpoints = [\"{}\"]", broker.addr()), 1).await;
-    let admin = format!("{}:9090", tier.ip(2));
+    let admin = tier.admin(2).to_string();
     let args = ["members", "--watch", "0.1", "--admin", &admin];
     let mut watching = spawn(&mut tidegate(&args));
     let mut frames = BufReader::new(watching.stdout.take().unwrap()).lines();

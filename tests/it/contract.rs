@@ -164,7 +164,7 @@ async fn what_a_running_tier_says_keeps_its_names() {
     assert_eq!(code, 0);
     let (leaves, _) = connect(&tier, 0, "meter-8").await;
     drop(leaves);
-    let admin = (tier.ip(0), 9090).into();
+    let admin = tier.admin(0);
     // Memory is first measured some time after the start.
     let page = async {
         loop {
@@ -229,7 +229,7 @@ async fn the_audit_log_keeps_its_messages() {
     for number in 0..20 {
         clients.push(connect(&tier, 0, &format!("meter-{number}")).await);
     }
-    let admin = (tier.ip(0), 9090).into();
+    let admin = tier.admin(0);
     let post =
         async |path: &str| rig::http_request(admin, "POST", &format!("/api/v1/{path}")).await;
     wait::until_async("the instances are being levelled", async || {

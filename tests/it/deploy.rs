@@ -2,6 +2,7 @@
 
 use crate::running::install_program;
 use crate::support::certs::Folder;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::net::{UnixDatagram, UnixListener};
@@ -318,8 +319,7 @@ fn the_service_manager_is_notified_of_ready_watchdog_and_stopping() {
     wait_notified(&manager, "READY=1");
     wait_notified(&manager, "WATCHDOG=1");
     wait_notified(&manager, "WATCHDOG=1");
-    let killed = Command::new("kill").arg(child.id().to_string()).status();
-    assert!(killed.unwrap().success());
+    kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
     wait_notified(&manager, "STOPPING=1");
     assert!(child.wait().unwrap().success());
 }

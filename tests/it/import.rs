@@ -305,8 +305,8 @@ fn ten_megabytes_are_read_in_seconds() {
     }
     folder.write("haproxy.cfg", &text);
     // CPU time, which a busy machine does not stretch.
-    let mut command = Command::new("prlimit");
-    command.args(["--cpu=60", env!("CARGO_BIN_EXE_tidegate"), "import", "haproxy.cfg"]);
+    let mut command = crate::running::binary_after("ulimit -t 60");
+    command.args(["import", "haproxy.cfg"]);
     let output = command.current_dir(folder.path()).output().unwrap();
     let errors = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(64), "{errors}");

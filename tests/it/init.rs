@@ -1,5 +1,6 @@
 //! `tidegate init` as a real process, and instances that run with its files. `scripts/testbed/acceptance/test_readme.py` adds real clients.
 
+use crate::ports::Network;
 use crate::running::{BINARY, RunningBinary};
 use crate::support::certs::{Folder, trusting};
 use crate::support::client::{Client, Dialer};
@@ -9,7 +10,7 @@ use crate::support::wait;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
@@ -144,6 +145,12 @@ fn invalid_arguments_are_usage_errors_and_write_nothing() {
     assert_eq!(contents(folder.path()).len(), 0);
 }
 
+/// Addresses on which no other test takes the ports that `init` has found free.
+fn own_hosts<const COUNT: usize>() -> [Ipv4Addr; COUNT] {
+    let network = Network::claim();
+    std::array::from_fn(|index| network.host(u8::try_from(index).unwrap() + 1))
+}
+
 /// The printed line that begins with `start`.
 fn printed<'t>(text: &'t str, start: &str) -> impl Iterator<Item = &'t str> {
     text.lines().map(str::trim).filter(move |line| line.starts_with(start))
@@ -153,8 +160,8 @@ fn printed<'t>(text: &'t str, start: &str) -> impl Iterator<Item = &'t str> {
 async fn the_printed_commands_start_a_tier_and_reach_it_from_a_folder_with_an_odd_name() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
     let (folder, name) = (Folder::new(), OsStr::from_bytes(b"-it's: ${a} \"tier\"\n\xff"));
-    let options =
-        format!("--brokers {} --tier 127.0.149.1,127.0.149.2 --name mqtt.test", broker.addr());
+    let [first, second] = own_hosts();
+    let options = format!("--brokers {} --tier {first},{second} --name mqtt.test", broker.addr());
     let (code, steps, error) = init(&folder, name, &options);
     assert_eq!(code, Some(0), "{error}");
     let shell = |script: &str| {
@@ -170,7 +177,7 @@ async fn the_printed_commands_start_a_tier_and_reach_it_from_a_folder_with_an_od
     let instances: Vec<_> = printed(&steps, "tidegate run ").zip(0..).map(start).collect();
     let page = steps.split_whitespace().find(|word| word.starts_with("http://")).unwrap();
     instances[0].wait_logged(1, &format!("page={page}")).await;
-    instances[1].wait_logged(1, "page=http://127.0.149.2:").await;
+    instances[1].wait_logged(1, &format!("page=http://{second}:")).await;
 
     let export = printed(&steps, "export ").next().unwrap();
     let members = || outcome(&mut shell(&format!("cd /; {export}; tidegate members"))).1;
@@ -181,10 +188,9 @@ async fn the_printed_commands_start_a_tier_and_reach_it_from_a_folder_with_an_od
         subscribe.split(' ').skip_while(|word| *word != "-p").nth(1).unwrap().parse().unwrap();
     let tls = trusting(&fs::read_to_string(folder.path().join(name).join("ca.crt")).unwrap());
     for (server_name, is_valid) in
-        [("127.0.149.2", true), ("mqtt.test", true), ("other.test", false)]
+        [(second.to_string().as_str(), true), ("mqtt.test", true), ("other.test", false)]
     {
-        let dialer =
-            Dialer::tls(([127, 0, 149, 2], port).into(), server_name, std::sync::Arc::clone(&tls));
+        let dialer = Dialer::tls((second, port).into(), server_name, std::sync::Arc::clone(&tls));
         let client = Client::connect(&dialer, &Connect::new(Version::V5, "meter")).await;
         assert_eq!(client.is_ok(), is_valid, "{server_name}");
     }
@@ -214,7 +220,8 @@ async fn a_tier_from_init_is_upgraded_without_cutting_a_plain_client() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
     // Too long for the address of a Unix socket.
     let (folder, name) = (Folder::new(), "tier".repeat(30));
-    let options = format!("--brokers {} --tier 127.0.150.1,127.0.150.2,127.0.150.3", broker.addr());
+    let [first, second, third] = own_hosts();
+    let options = format!("--brokers {} --tier {first},{second},{third}", broker.addr());
     let (code, steps, error) = init(&folder, &name, &options);
     assert_eq!(code, Some(0), "{error}");
     let mut old = run_printed(&folder, &steps, "old").await;
@@ -246,7 +253,8 @@ async fn a_broker_that_refuses_the_probe_is_up_until_it_hangs() {
     let refuses = Script::Connack(5);
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), refuses).await.unwrap();
     let folder = Folder::new();
-    let options = format!("--brokers {} --tier 127.0.151.1", broker.addr());
+    let [host] = own_hosts();
+    let options = format!("--brokers {} --tier {host}", broker.addr());
     let instances = run_printed(&folder, &init(&folder, "tier", &options).1, "only").await;
     instances[0].wait_logged(1, "to=\"up\"").await;
     assert!(!instances[0].log().contains("WARN"), "{}", instances[0].log());

@@ -276,7 +276,7 @@ async fn lingering_refused_clients_prevent_no_ban_and_an_operators_ban_closes_co
 async fn send_connect(tier: &Tier, from: &str) -> Option<tokio::net::TcpStream> {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(format!("{from}:0").parse().unwrap()).unwrap();
-    let mut stream = socket.connect((tier.ip(0), 1883).into()).await.ok()?;
+    let mut stream = socket.connect(tier.mqtt(0)).await.ok()?;
     let connect = Connect::new(Version::V311, "guess").bytes();
     stream.write_all(&connect).await.ok()?;
     Some(stream)

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 pub(crate) fn run_cli(tier: &Tier, index: usize, args: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_tidegate"))
         .args(args)
-        .args(["--admin", &format!("{}:9090", tier.ip(index))])
+        .args(["--admin", &tier.admin(index).to_string()])
         .output()
         .unwrap();
     let text = [output.stdout, output.stderr].concat();
@@ -19,7 +19,7 @@ pub(crate) fn run_cli(tier: &Tier, index: usize, args: &[&str]) -> (bool, String
 }
 
 pub(crate) async fn connect(tier: &Tier, index: usize, id: &str) -> (TcpStream, u8) {
-    let mut stream = TcpStream::connect((tier.ip(index), 1883)).await.unwrap();
+    let mut stream = TcpStream::connect(tier.mqtt(index)).await.unwrap();
     stream.write_all(&Connect::new(Version::V5, id).bytes()).await.unwrap();
     let mut connack = [0; 5];
     wait::within("a reply", stream.read_exact(&mut connack)).await.unwrap();
@@ -190,7 +190,7 @@ async fn any_member_lists_the_events_of_all_and_the_log_level_is_set_at_run_time
     wait::until("probes are in the log", || tier.log(1).contains("probed")).await;
 
     // As a browser does, which gets an event stream.
-    let mut stream = TcpStream::connect((tier.ip(0), 9090)).await.unwrap();
+    let mut stream = TcpStream::connect(tier.admin(0)).await.unwrap();
     let request =
         "GET /api/v1/events HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: text/event-stream\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();

@@ -39,6 +39,7 @@ mod outbound;
 mod passed_on;
 mod planned_close;
 mod pools;
+mod ports;
 mod process;
 mod relay;
 mod released;

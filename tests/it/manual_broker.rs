@@ -35,8 +35,13 @@ impl ManualBroker {
             assert!(began.elapsed() < DEADLINE, "only probes have connected");
             let (mut socket, _) = within("accept", self.0.accept()).await.unwrap();
             let mut connect = [0; 1024];
-            if within("CONNECT", socket.read(&mut connect)).await.unwrap() > 0 {
-                return socket;
+            match within("CONNECT", socket.read(&mut connect)).await {
+                Ok(0) => {}
+                Ok(_) => return socket,
+                // On a busy machine, a probe may reset its connection only after the kernel has completed it.
+                Err(error) => {
+                    assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{error}");
+                }
             }
         }
     }

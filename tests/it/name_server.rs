@@ -16,13 +16,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
-const PORT: u16 = 5300;
-
 /// The table for one instance, as the first line of its file.
 pub(crate) fn table(tier: &Tier, index: usize, more: &str) -> String {
     let ip = tier.ip(index);
+    let bind = tier.name_server(index);
     format!(
-        "name_server = {{ zone = \"mqtt.example\", addresses = [\"{ip}\"], bind = [\"{ip}:{PORT}\"], \
+        "name_server = {{ zone = \"mqtt.example\", addresses = [\"{ip}\"], bind = [\"{bind}\"], \
          name_servers = [\"lb-0.example\"], ttl = \"1s\"{more} }}\n"
     )
 }
@@ -55,7 +54,7 @@ fn question() -> Vec<u8> {
 /// `None`: the port is closed.
 async fn ask(tier: &Tier, index: usize) -> Option<Message> {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    socket.connect((tier.ip(index), PORT)).await.unwrap();
+    socket.connect(tier.name_server(index)).await.unwrap();
     socket.send(&question()).await.ok()?;
     let mut reply = [0; 512];
     let length = wait::within("a reply", socket.recv(&mut reply)).await.ok()?;
@@ -76,7 +75,7 @@ async fn wait_answer(tier: &Tier, index: usize, expected: &[usize]) {
 }
 
 async fn get(tier: &Tier, index: usize, resource: &str) -> Value {
-    let (_, body) = rig::get((tier.ip(index), 9090).into(), &format!("/api/v1/{resource}")).await;
+    let (_, body) = rig::get(tier.admin(index), &format!("/api/v1/{resource}")).await;
     serde_json::from_str(&body).unwrap()
 }
 
@@ -135,7 +134,8 @@ async fn members_that_cannot_be_listed_are_problems_and_fail_the_check() {
     // Nothing listens on the address that this one publishes.
     let wrong = table(&tier, 2, "").replacen(&tier.ip(2).to_string(), &tier.ip(8).to_string(), 1);
     tier.spawn(2, |text| text.insert_str(0, &wrong));
-    let problems = ["lb-1: it has no [name_server]", "other instances cannot connect to port 1883"];
+    let unreachable = format!("other instances cannot connect to port {}", tier.mqtt(2).port());
+    let problems = ["lb-1: it has no [name_server]", &unreachable];
     wait::until_async("both are problems", async || {
         let found = get(&tier, 0, "problems").await.to_string();
         problems.iter().all(|problem| found.contains(problem))
@@ -145,10 +145,10 @@ async fn members_that_cannot_be_listed_are_problems_and_fail_the_check() {
         ask(&tier, 0).await.unwrap().answers.len() == 1
     })
     .await;
-    let resolver = DnsServer::start((tier.ip(9), PORT).into()).await.unwrap();
+    let resolver = DnsServer::start(tier.name_server(9)).await.unwrap();
     resolver.set_a("mqtt.example", vec![tier.ip(7)], 5);
     let (is_ok, output) =
-        run(&tier, &["name", "--check", "--resolver", &format!("{}:{PORT}", tier.ip(9))]).await;
+        run(&tier, &["name", "--check", "--resolver", &resolver.addr().to_string()]).await;
     assert!(!is_ok, "{output}");
     for part in [
         problems[0],
@@ -175,9 +175,9 @@ async fn a_reload_starts_limits_and_ends_the_name_server_and_tcp_has_no_limit() 
 
     let mut idle = Vec::new();
     for _ in 0..70 {
-        idle.push(TcpStream::connect((tier.ip(0), PORT)).await.unwrap());
+        idle.push(TcpStream::connect(tier.name_server(0)).await.unwrap());
     }
-    let mut stream = TcpStream::connect((tier.ip(0), PORT)).await.unwrap();
+    let mut stream = TcpStream::connect(tier.name_server(0)).await.unwrap();
     let query = question();
     let framed = [&u16::try_from(query.len()).unwrap().to_be_bytes(), &query[..]].concat();
     stream.write_all(&framed.repeat(3)).await.unwrap();
@@ -190,7 +190,7 @@ async fn a_reload_starts_limits_and_ends_the_name_server_and_tcp_has_no_limit() 
     edit(&tier, |text| text.replace(&table, ""));
     assert!(run(&tier, &["reload"]).await.0);
     wait::until_async("the port is free", async || {
-        UdpSocket::bind((tier.ip(0), PORT)).await.is_ok()
+        UdpSocket::bind(tier.name_server(0)).await.is_ok()
     })
     .await;
     wait::until_async("the name is gone", async || get(&tier, 0, "name").await["zone"].is_null())

@@ -330,7 +330,7 @@ async fn a_will_is_released_after_two_upgrades() {
 async fn hold_on_first_member(tier: &Tier, broker: &FakeBroker, connect: &Connect) -> usize {
     let mut client = Client::connect(&tier.dialer(0), connect).await.unwrap();
     let number = broker.accepted() - 1;
-    kick((tier.ip(0), 9090).into(), &connect.client_id).await;
+    kick(tier.admin(0), &connect.client_id).await;
     client.closed().await.unwrap();
     number
 }
@@ -392,7 +392,7 @@ async fn a_client_with_a_new_id_cancels_one_will_in_the_tier_and_an_earlier_clie
     }
     let _stays = join_with_retained_will(&tier, 2, "stays").await;
     for (member, id) in [(0, "pump-1"), (0, "pump-2"), (1, "pump-3")] {
-        kick((tier.ip(member), 9090).into(), id).await;
+        kick(tier.admin(member), id).await;
     }
     for mut client in clients {
         wait::within("the end of the stream", client.read_to_end(&mut Vec::new())).await.unwrap();
@@ -412,7 +412,7 @@ async fn a_holder_finds_a_client_with_a_new_id_on_a_member_that_did_not_know_of_
     tier.wait_eligible(0, 1).await;
     let mut client = join_with_retained_will(&tier, 0, "door-1").await;
     let number = broker.accepted() - 1;
-    kick((tier.ip(0), 9090).into(), "door-1").await;
+    kick(tier.admin(0), "door-1").await;
     wait::within("the end of the stream", client.read_to_end(&mut Vec::new())).await.unwrap();
     tier.signal(0, rustix::process::Signal::STOP);
     tier.spawn(1, |_| {});

@@ -1,13 +1,13 @@
 //! The real binary: file descriptors, signals and the log.
 
 use crate::rig;
-use crate::running::{RunningBinary, free_port};
+use crate::running::{RunningBinary, binary_after, free_port};
 use crate::support::certs::{Authority, Folder};
 use crate::support::client::{Client, ConnectError, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
-use rustix::process::Signal;
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
@@ -65,13 +65,8 @@ endpoints = ["{broker}"]
 "#
         );
         let path = folder.write("tidegate.toml", &text);
-        let command = format!(
-            "ulimit -n {descriptors}; exec {} run -c {}",
-            env!("CARGO_BIN_EXE_tidegate"),
-            path.display()
-        );
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &command]).env("TIDEGATE_FAULTS", faults);
+        let mut shell = binary_after(&format!("ulimit -n {descriptors}"));
+        shell.args(["run", "-c"]).arg(&path).env("TIDEGATE_FAULTS", faults);
         let running = RunningBinary::spawn(&mut shell, &path.with_extension("log"));
         Self { running, mqtt, admin, _folder: folder }
     }
@@ -102,10 +97,8 @@ async fn running_out_of_descriptors_delays_clients_and_ends_with_the_shortage() 
     process.wait_serving().await;
     // The limit is checked at the start, so lower it afterwards. The admin API starts after the listeners, and needs descriptors for that.
     rig::get(process.admin, "/readyz").await;
-    let pid = process.running.id().to_string();
-    let limited =
-        Command::new("prlimit").args(["--pid", &pid, "--nofile=40:1024"]).status().unwrap();
-    assert!(limited.success());
+    let pid = Pid::from_raw(process.running.id().cast_signed());
+    prlimit(pid, Resource::Nofile, Rlimit { current: Some(40), maximum: Some(1024) }).unwrap();
     // Idle sockets use a descriptor each, until accept fails.
     let silent: Vec<_> = (0..60).filter_map(|_| TcpStream::connect(process.mqtt).ok()).collect();
     assert!(silent.len() >= 50, "the kernel's queue takes what the process cannot");
@@ -297,9 +290,8 @@ fn too_few_descriptors_for_the_workers_are_named_with_what_to_change() {
                 [[listeners]]\nbind = \"127.0.0.1:0\"\n[pools.p]\nendpoints = [\"127.0.0.1:9\"]\n";
     let path = folder.write("tidegate.toml", text);
     let run = |command: &str| {
-        let tidegate = env!("CARGO_BIN_EXE_tidegate");
-        let command = format!("ulimit -n 128; exec {tidegate} {command} -c {}", path.display());
-        let output = Command::new("sh").args(["-c", &command]).output().unwrap();
+        let output =
+            binary_after("ulimit -n 128").args([command, "-c"]).arg(&path).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
     let (code, stderr) = run("check");

@@ -81,7 +81,8 @@ async fn the_queried_instance_comes_last_if_its_api_moves() {
     let (_broker, tier) = start().await;
     let path = tier.folder().path().join("lb-0.toml");
     let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(path, text.replace(":9090", ":9091")).unwrap();
+    let moved = format!("{}:{}", tier.ip(0), crate::ports::claim());
+    std::fs::write(path, text.replace(&tier.admin(0).to_string(), &moved)).unwrap();
     let (code, outcomes, _) = reload_all(&tier, 0, &[]).await;
     assert_eq!((code, outcomes.as_str()), (Some(0), "lb-1=reloaded lb-2=reloaded lb-0=reloaded"));
 }

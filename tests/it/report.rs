@@ -1,7 +1,7 @@
 //! `tidegate report` of a busy tier: it contains no names, and still shows what happened.
 
 use crate::cluster::Tier;
-use crate::running::BINARY;
+use crate::running::{BINARY, binary_after};
 use crate::support::certs::{Authority, Folder};
 use crate::support::client::{Client, Dialer};
 use crate::support::dns::DnsServer;
@@ -80,7 +80,7 @@ fn forms(name: &str) -> Vec<String> {
 fn report(tier: &Tier, file: &str, more: &[&str]) -> Output {
     let config = tier.folder().path().join("lb-0.toml");
     let mut command = Command::new(BINARY);
-    command.args(["report", file, "--admin", &format!("{}:9090", tier.ip(0)), "-c"]).arg(config);
+    command.args(["report", file, "--admin", &tier.admin(0).to_string(), "-c"]).arg(config);
     command.args(more).output().unwrap()
 }
 
@@ -89,7 +89,12 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Two instances with TLS for clients, a DNS name, zones and secrets.
-async fn busy_tier(broker: &FakeBroker, dns: &DnsServer, authority: &Authority) -> Tier {
+async fn busy_tier(
+    broker: &FakeBroker,
+    dns: &DnsServer,
+    authority: &Authority,
+    tls_port: u16,
+) -> Tier {
     let port = broker.addr().port();
     let pool = format!(
         "discover = \"dns+a://kookaburra.test:{port}\"\n\
@@ -105,7 +110,7 @@ async fn busy_tier(broker: &FakeBroker, dns: &DnsServer, authority: &Authority) 
         let dns = dns.addr();
         let listener = format!(
             "name = \"galahs\"\nprotocol = \"mqtt\"\npool = \"bilbies\"\n\
-             [[listeners]]\nname = \"galahs-tls\"\nbind = \"{ip}:8883\"\nprotocol = \"mqtt\"\npool = \"bilbies\"\n\
+             [[listeners]]\nname = \"galahs-tls\"\nbind = \"{ip}:{tls_port}\"\nprotocol = \"mqtt\"\npool = \"bilbies\"\n\
              tls = {{ cert = \"galahs.crt\", key = \"galahs.key\", client_ca = \"ca.crt\", client_auth = \"optional\" }}\n\
              mqtt = {{ rewrite = {{ password = \"magpie-password\" }} }}\n"
         );
@@ -143,7 +148,12 @@ fn order(tier: &Tier, args: &[&str]) {
 }
 
 /// Causes every kind of activity that records names.
-async fn generate_activity(tier: &Tier, broker: &FakeBroker, authority: &Authority) -> Vec<Client> {
+async fn generate_activity(
+    tier: &Tier,
+    broker: &FakeBroker,
+    authority: &Authority,
+    tls_port: u16,
+) -> Vec<Client> {
     let plain = tier.dialer(0);
     let mut clients = Vec::new();
     for (number, id) in CLIENTS.into_iter().enumerate() {
@@ -153,7 +163,7 @@ async fn generate_activity(tier: &Tier, broker: &FakeBroker, authority: &Authori
     assert!(clients.len() >= 5, "{}", clients.len());
     let identity = authority.client("platypus of hall 9");
     let tls = authority.client_config_with(&identity);
-    let dialer = Dialer::tls((tier.ip(0), 8883).into(), "lorikeet.example", tls);
+    let dialer = Dialer::tls((tier.ip(0), tls_port).into(), "lorikeet.example", tls);
     clients.extend(connect(&dialer, "quokka-tls", "cassowary").await);
 
     // Two clients use the same client id.
@@ -184,8 +194,9 @@ async fn a_busy_tier_is_reported_without_a_name_and_with_all_that_happened() {
     let dns = DnsServer::start(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
     dns.set_a("kookaburra.test", vec![[127, 0, 0, 1].into()], 60);
     let authority = Authority::new();
-    let tier = busy_tier(&broker, &dns, &authority).await;
-    let _clients = generate_activity(&tier, &broker, &authority).await;
+    let tls_port = crate::ports::claim();
+    let tier = busy_tier(&broker, &dns, &authority, tls_port).await;
+    let _clients = generate_activity(&tier, &broker, &authority, tls_port).await;
 
     let output = report(&tier, "-", &[]);
     let (found, stderr) = (text(&output.stdout), text(&output.stderr));
@@ -291,13 +302,9 @@ async fn the_file_is_new_private_and_whole() {
     // A disk with 1 KB free. The signal for this limit would end the process before it can print an error.
     let full = folder.path().join("full.json");
     let config = tier.folder().path().join("lb-0.toml");
-    let line = format!(
-        "trap '' XFSZ; ulimit -f 2; exec {BINARY} report {} --admin {}:9090 -c {}",
-        full.display(),
-        tier.ip(0),
-        config.display()
-    );
-    let output = Command::new("sh").args(["-c", &line]).output().unwrap();
+    let mut command = binary_after("trap '' XFSZ; ulimit -f 2");
+    command.arg("report").arg(&full).args(["--admin", &tier.admin(0).to_string()]);
+    let output = command.arg("-c").arg(&config).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     let stderr = text(&output.stderr);
     assert!(

@@ -1,12 +1,12 @@
 //! A running `tidegate` that logs to a file and ends with the test.
 
+use crate::ports::{self, Network};
 use crate::support::wait;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::fs::File;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
-use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_tidegate");
 
@@ -16,29 +16,26 @@ pub(crate) fn install_program(from: &Path, to: &Path) {
     assert!(Command::new("install").args([from, to]).status().unwrap().success());
 }
 
+/// The binary, started by a shell that first runs `setup`, such as a `ulimit`. The shell sees no path, so a path may have spaces.
+pub(crate) fn binary_after(setup: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("{setup}\nexec \"$@\""), "sh", BINARY]);
+    shell
+}
+
 pub(crate) struct RunningBinary {
     child: Child,
     log: PathBuf,
 }
 
-/// An address of this host that nothing listens on.
-/// Below the ports that the kernel gives to outgoing connections, such as those of other tests.
+/// An address of this host that nothing listens on. Its port is free on all other addresses, too.
 pub(crate) fn free_port() -> SocketAddr {
-    static TAKEN: AtomicU16 = AtomicU16::new(0);
-    let first = 10_000 + u16::try_from(std::process::id() % 10_000).unwrap();
-    loop {
-        let port = first + TAKEN.fetch_add(1, Ordering::Relaxed);
-        let addr = SocketAddr::from(([127, 0, 0, 1], port));
-        if TcpListener::bind(addr).is_ok() {
-            return addr;
-        }
-    }
+    SocketAddr::from(([127, 0, 0, 1], ports::claim()))
 }
 
 /// Any port of an address that no other test uses, so that nobody takes the port while its test has closed it.
 pub(crate) fn reserved() -> SocketAddr {
-    static TAKEN: AtomicU8 = AtomicU8::new(1);
-    SocketAddr::from(([127, 1, 149, TAKEN.fetch_add(1, Ordering::Relaxed)], 0))
+    SocketAddr::from((Network::claim().host(1), 0))
 }
 
 impl RunningBinary {

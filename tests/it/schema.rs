@@ -103,7 +103,7 @@ async fn responses_of_a_live_tier_match_the_schema_and_every_route_is_described(
     let (_here, _) = connect(&tier, 0, "here").await;
     let (_there, _) = connect(&tier, 1, "there").await;
     drop(connect(&tier, 0, "gone").await);
-    let admin = SocketAddr::from((tier.ip(0), 9090));
+    let admin = tier.admin(0);
     let request = async |method: &str, path: &str| {
         let (status, body) = http_request(admin, method, path).await;
         let response: Value =

@@ -7,6 +7,7 @@ use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -71,7 +72,7 @@ impl Systemd {
         let pass = "exec 3<&0 </dev/null; export LISTEN_PID=$$ LISTEN_FDS=1 LISTEN_FDNAMES=x;";
         let pass = kept.as_ref().map_or("", |_| pass);
         let mut command = self.command("sh".as_ref());
-        command.args(["-c", &format!("{pass} exec {BINARY} run")]);
+        command.args(["-c", &format!("{pass} exec \"$0\" run"), BINARY]);
         command.env("WATCHDOG_USEC", "200000");
         command.stdin(kept.map_or_else(Stdio::null, Stdio::from));
         command.stdout(File::create(self.folder.path().join("log")).unwrap());
@@ -131,10 +132,14 @@ impl Systemd {
     }
 }
 
+fn kill(pid: &str, signal: Signal) -> rustix::io::Result<()> {
+    kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), signal)
+}
+
 impl Drop for Systemd {
     fn drop(&mut self) {
         for pid in &self.new_pids {
-            Command::new("kill").args(["-KILL", pid]).status().ok();
+            kill(pid, Signal::KILL).ok();
         }
         for child in &mut self.children {
             child.kill().ok();
@@ -175,7 +180,7 @@ async fn clients_wait_while_a_killed_process_is_replaced() {
     systemd.wait_for(&format!("FDSTOREREMOVE=1\n{}", name(first)));
     // The same holds while the last clients are served.
     let pid = systemd.children[1].id().to_string();
-    Command::new("kill").args(["-TERM", &pid]).status().unwrap();
+    kill(&pid, Signal::TERM).unwrap();
     systemd.wait_for("STOPPING=1");
     systemd.wait_for(&format!("FDSTOREREMOVE=1\n{}", name(second)));
 }
@@ -287,8 +292,8 @@ async fn a_reload_by_systemd_fails_when_it_is_refused_and_brings_a_new_program()
     Client::connect(&dialer, &connect("second")).await.unwrap();
 
     // When the main process crashes, systemd kills the rest of the service before it restarts it.
-    Command::new("kill").args(["-KILL", &new_pid]).status().unwrap();
-    Command::new("kill").args(["-TERM", &pid.to_string()]).status().unwrap();
+    kill(&new_pid, Signal::KILL).unwrap();
+    kill(&pid.to_string(), Signal::TERM).unwrap();
     let first = &mut systemd.children[0];
     wait::until("it makes room", || first.try_wait().unwrap().is_some()).await;
 }

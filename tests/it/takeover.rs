@@ -10,6 +10,7 @@ use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait;
 use serde_json::Value;
 use std::io::Write as _;
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -197,8 +198,8 @@ async fn a_throttled_connection_is_migrated() {
 }
 
 /// Opens a WebSocket by hand, so that a test can stop in the middle of a frame.
-async fn open_websocket(tier: &Tier) -> TcpStream {
-    let mut stream = TcpStream::connect((tier.ip(0), 8083)).await.unwrap();
+async fn open_websocket(listener: SocketAddr) -> TcpStream {
+    let mut stream = TcpStream::connect(listener).await.unwrap();
     let request = "GET /mqtt HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                    Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -223,21 +224,21 @@ fn frame(payload: &[u8]) -> Vec<u8> {
 async fn a_connection_is_migrated_in_the_middle_of_a_packet_or_frame() {
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
-    let ip = tier.ip(0);
+    let websocket = SocketAddr::from((tier.ip(0), crate::ports::claim()));
     tier.spawn(0, |text| {
         let more = "workers = 1, handover = \"lb-0.sock\", handover_drain = \"0s\"";
         *text = text.replace("workers = 1", more);
         let limits = "[[listeners]]\nname = \"mqtt\"\nmqtt = { limits = { topic_levels_max = 3 } }";
         *text = text.replace("[[listeners]]", limits);
         let ws = format!(
-            "\n[[listeners]]\nname = \"ws\"\nbind = \"{ip}:8083\"\nprotocol = \"mqtt-ws\"\n"
+            "\n[[listeners]]\nname = \"ws\"\nbind = \"{websocket}\"\nprotocol = \"mqtt-ws\"\n"
         );
         text.push_str(&ws);
     });
     tier.wait_eligible(0, 1).await;
     let (mut good, _) = connect(&tier, 0, "good").await;
     let (mut bad, _) = connect(&tier, 0, "bad").await;
-    let mut framed = open_websocket(&tier).await;
+    let mut framed = open_websocket(websocket).await;
     let hello = Connect::new(Version::V5, "framed").bytes();
     framed.write_all(&frame(&hello)).await.unwrap();
     let mut connack = [0; 7];
@@ -354,7 +355,7 @@ async fn a_device_that_sleeps_through_a_takeover_gets_the_timeouts_of_the_new_pr
     tier.wait_eligible(0, 1).await;
     let mut devices = Vec::new();
     for keep_alive_s in [1200, 0] {
-        let mut device = TcpStream::connect((tier.ip(0), 1883)).await.unwrap();
+        let mut device = TcpStream::connect(tier.mqtt(0)).await.unwrap();
         let connect = Connect { keep_alive_s, ..Connect::new(Version::V311, "") };
         device.write_all(&connect.bytes()).await.unwrap();
         wait::within("a reply", device.read_exact(&mut [0; 4])).await.unwrap();

@@ -2,7 +2,7 @@
 
 use crate::running::BINARY;
 use crate::support::certs::Folder;
-use crate::support::wait;
+use crate::support::{machine, wait};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -244,18 +244,25 @@ struct Terminal {
     folder: Folder,
 }
 
+/// Whether this test is skipped for lack of the program that provides its terminal. Fedora and Alpine do not install it by default.
+fn lacks_terminal() -> bool {
+    let version = Command::new("script").arg("--version").output();
+    let is_present = version.is_ok_and(|version| version.status.success());
+    machine::skips(!is_present, "avoidable", "no terminal; install `script` of util-linux")
+}
+
 impl Terminal {
     fn start(admin: SocketAddr) -> Self {
         let folder = Folder::new();
-        let path = folder.path().display();
         let lines = format!(
-            "stty cols 80 rows 24\ntty > {path}/tty\nstty -g > {path}/before\n\
-             sh -c 'echo $$ > {path}/pid; exec {BINARY} top --admin {admin}' 2> {path}/errors\n\
-             echo $? > {path}/code\nstty -g > {path}/after\n"
+            "stty cols 80 rows 24\ntty > tty\nstty -g > before\n\
+             sh -c 'echo $$ > pid; exec \"$BINARY\" top --admin {admin}' 2> errors\n\
+             echo $? > code\nstty -g > after\n"
         );
-        let file = folder.write("run.sh", &lines);
+        folder.write("run.sh", &lines);
         let mut command = Command::new("script");
-        command.args(["-qfc", &format!("sh {}", file.display()), "/dev/null"]);
+        command.args(["-qfc", "sh run.sh", "/dev/null"]);
+        command.current_dir(folder.path()).env("BINARY", BINARY);
         command.env("TERM", "xterm-256color").env("SHELL", "/bin/sh").env_remove("NO_COLOR");
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut script = command.spawn().unwrap();
@@ -331,6 +338,9 @@ impl Drop for Terminal {
 
 #[tokio::test]
 async fn a_terminal_is_drawn_resized_and_restored() {
+    if lacks_terminal() {
+        return;
+    }
     let began = Instant::now();
     let recording = Recording::start(any(), current_responses());
     let mut terminal = Terminal::start(recording.addr);
@@ -359,6 +369,9 @@ async fn a_terminal_is_drawn_resized_and_restored() {
 
 #[tokio::test]
 async fn a_signal_or_a_lost_terminal_ends_top_cleanly() {
+    if lacks_terminal() {
+        return;
+    }
     let recording = Recording::start(any(), current_responses());
     let mut terminal = Terminal::start(recording.addr);
     terminal.wait_shown("meter-7").await;
@@ -374,6 +387,9 @@ async fn a_signal_or_a_lost_terminal_ends_top_cleanly() {
 
 #[tokio::test]
 async fn an_unreachable_instance_is_queried_again() {
+    if lacks_terminal() {
+        return;
+    }
     let addr = crate::running::free_port();
     let mut terminal = Terminal::start(addr);
     terminal.wait_shown("NO ANSWER, trying again").await;

@@ -12,12 +12,15 @@ use tokio::io::AsyncReadExt as _;
 
 #[tokio::test]
 async fn a_broker_that_leaves_dns_is_emptied_but_not_after_a_partial_answer() {
-    let pool = "discover = \"dns+a://brokers.test:1884\"\npolicy = \"round-robin\"\nempty_vanished_after = \"0s\"";
-    let mut tier = Tier::new(pool);
+    let port = crate::ports::claim();
+    let pool = format!(
+        "discover = \"dns+a://brokers.test:{port}\"\npolicy = \"round-robin\"\nempty_vanished_after = \"0s\""
+    );
+    let mut tier = Tier::new(&pool);
     let hosts = [0, 1, 2].map(|index| tier.ip(index));
     let mut brokers = Vec::new();
     for host in hosts {
-        brokers.push(FakeBroker::start((host, 1884).into(), Script::Serve).await.unwrap());
+        brokers.push(FakeBroker::start((host, port).into(), Script::Serve).await.unwrap());
     }
     let dns = DnsServer::start(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
     let servers = format!("dns = {{ servers = [\"{}\"], ttl_floor = \"1s\" }}\n", dns.addr());
@@ -46,7 +49,7 @@ async fn a_broker_that_leaves_dns_is_emptied_but_not_after_a_partial_answer() {
     }
     let why = "more brokers are missing than are up";
     for path in ["/api/v1/pools", "/api/v1/problems"] {
-        let (_, shown) = rig::get((tier.ip(0), 9090).into(), path).await;
+        let (_, shown) = rig::get(tier.admin(0), path).await;
         assert!(shown.contains(why), "{path}: {shown}");
     }
     let logged = format!("why=\"{why}");
@@ -59,7 +62,7 @@ async fn a_broker_that_leaves_dns_is_emptied_but_not_after_a_partial_answer() {
     let closed = wait::within("a client is closed", async { Ok(ends.await.1) }).await.unwrap();
     drop(clients.remove(closed));
     let logged =
-        format!("vanished broker pool=\"brokers\" endpoint={}:1884 connections=1", hosts[2]);
+        format!("vanished broker pool=\"brokers\" endpoint={}:{port} connections=1", hosts[2]);
     wait::until("the job has ended", || tier.log(0).contains(&logged)).await;
     for client in &mut clients {
         client.ping().await.unwrap();

@@ -117,13 +117,21 @@ pub struct Folder(PathBuf);
 impl Folder {
     pub fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let name =
-            format!("tidegate-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(name);
-        // tidegate warns of keys in a folder that others can read.
-        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&path);
-        created.expect("a temporary folder");
-        Self(path)
+        loop {
+            let number = NEXT.fetch_add(1, Ordering::Relaxed);
+            let path =
+                std::env::temp_dir().join(format!("tidegate-{}-{number}", std::process::id()));
+            // tidegate warns of keys in a folder that others can read.
+            let created = std::fs::DirBuilder::new().mode(0o700).create(&path);
+            // A killed process with the same id may have left it, also one of another user.
+            if !created
+                .as_ref()
+                .is_err_and(|error| error.kind() == std::io::ErrorKind::AlreadyExists)
+            {
+                created.expect("a temporary folder");
+                return Self(path);
+            }
+        }
     }
 
     pub fn path(&self) -> &Path {
