@@ -40,6 +40,8 @@ const MESSAGE_SAMPLES_MAX: usize = 50;
 /// Timers and the admin thread may allocate meanwhile; one allocation per hundred messages counts as none per message.
 const STRAY_ALLOCATIONS_MAX: usize = MESSAGES / 100;
 const CONNECTIONS: usize = 500;
+/// This process has all four sockets of each connection. The instance raises the soft limit to the hard one, and keeps a reserve.
+const DESCRIPTORS: u64 = 4 * CONNECTIONS as u64 + 300;
 /// Heap that other threads may take meanwhile.
 const STRAY_BYTES_MAX: usize = 8192;
 /// Only reached on a failure.
@@ -303,12 +305,18 @@ fn a_message_in_tls_allocates_only_in_rustls() {
 
 #[test]
 fn an_idle_connection_is_small_after_a_burst_too() {
+    if support::machine::lacks_descriptors(DESCRIPTORS) {
+        return;
+    }
     let _guard = ONE_AT_A_TIME.lock();
     assert_idle_bytes(None, PLAIN_BYTES_MAX);
 }
 
 #[test]
 fn an_idle_connection_in_tls_is_small_after_a_burst_too() {
+    if support::machine::lacks_descriptors(DESCRIPTORS) {
+        return;
+    }
     let _guard = ONE_AT_A_TIME.lock();
     assert_idle_bytes(Some(&tls::config(&tls::TlsOptions::default()).unwrap()), TLS_BYTES_MAX);
 }

@@ -234,7 +234,8 @@ mod tests {
     #[test]
     fn only_limits_that_are_too_low_get_advice() {
         let path = std::env::temp_dir().join(format!("tidegate-host-{}.toml", std::process::id()));
-        let text = "[[listeners]]\nbind = '127.0.0.1:0'\n[pools.p]\nendpoints = ['127.0.0.1:1']";
+        // By default there is a worker for each core, and many workers need more descriptors.
+        let text = "instance.workers = 1\n[[listeners]]\nbind = '127.0.0.1:0'\n[pools.p]\nendpoints = ['127.0.0.1:1']";
         std::fs::write(&path, text).unwrap();
         let config = crate::config::load(&path).unwrap();
         std::fs::remove_file(path).unwrap();

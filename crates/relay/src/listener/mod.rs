@@ -10,6 +10,10 @@ mod connection_limit;
 mod dispatch;
 pub mod kernel_filter;
 mod limits;
+#[cfg(test)]
+#[path = "../../../../tests/support/machine.rs"]
+#[expect(dead_code, unreachable_pub, reason = "shared with the integration tests")]
+mod machine;
 mod refusals;
 mod settings;
 mod socket;

@@ -113,6 +113,9 @@ mod tests {
 
     #[test]
     fn ipv6_leaves_the_ipv4_port_to_others() {
+        if crate::listener::machine::lacks_ipv6() {
+            return;
+        }
         let is_left = |_| {
             let first = bind_all(&settings("[::]:0"), 1).unwrap();
             let port = first[0].local_addr().unwrap().port();

@@ -135,13 +135,9 @@ fn filter(
 }
 
 #[cfg(test)]
-#[path = "../../../../../tests/support/machine.rs"]
-#[expect(unreachable_pub, reason = "shared with the integration tests")]
-mod machine;
-
-#[cfg(test)]
 mod tests {
     use crate::listener::kernel_filter::socket::*;
+    use crate::listener::machine;
     use socket2::{Domain, Protocol, Socket, Type};
     use std::net::SocketAddr;
 
