@@ -5,6 +5,8 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the demo talks to a person")]
 
+mod addresses;
+
 /// The parts of the tests' support that the demo needs.
 #[path = "../../tests/support"]
 #[expect(dead_code, unreachable_pub, reason = "the tests use more of them")]
@@ -18,6 +20,7 @@ mod support {
     pub mod websocket;
 }
 
+use addresses::{Addresses, Ports};
 use anyhow::{Context as _, ensure};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -32,16 +35,6 @@ use support::packet::{Connect, Version};
 use tidegate::app::{Instance, Signals};
 use tidegate_brokers::discovery::{DnsSettings, Resolver};
 
-/// The demo uses the addresses 127.0.77.x, which need no setup on Linux.
-const fn address(last: u8) -> Ipv4Addr {
-    Ipv4Addr::new(127, 0, 77, last)
-}
-
-const BROKERS: [Ipv4Addr; 3] = [address(21), address(22), address(23)];
-const INSTANCES: [Ipv4Addr; 3] = [address(1), address(2), address(3)];
-/// Port 53 would need root.
-const DNS_PORT: u16 = 5353;
-const DNS: SocketAddr = SocketAddr::new(IpAddr::V4(address(53)), DNS_PORT);
 const NAME: &str = "brokers.demo";
 /// The static addresses of the instances, by which they find each other.
 const SEEDS: &str = "instances.demo";
@@ -64,23 +57,28 @@ fn main() -> anyhow::Result<ExitCode> {
 
 async fn run(once: bool) -> anyhow::Result<()> {
     let folder = Folder::new();
-    let brokers = start_brokers()?;
-    let name_server = DnsServer::start(DNS).await.context("the embedded DNS server")?;
-    name_server.set_a(NAME, BROKERS.to_vec(), 5);
-    name_server.set_a(SEEDS, INSTANCES.to_vec(), 5);
+    let own = Addresses::claim()?;
+    for note in own.deviations() {
+        println!("{note}");
+    }
+    let brokers = start_brokers(&own)?;
+    let dns = own.dns_server();
+    let name_server = DnsServer::start(dns).await.context("the embedded DNS server")?;
+    name_server.set_a(NAME, own.brokers().to_vec(), 5);
+    name_server.set_a(SEEDS, own.instances().to_vec(), 5);
     let authority = Authority::new();
-    let instances = start_instances(folder.path(), &authority)?;
-    wait_until_ready(&instances).await?;
+    let instances = start_instances(&own, folder.path(), &authority)?;
+    wait_until_ready(&instances, brokers.len()).await?;
 
-    let addresses = look_up_tier().await?;
-    println!("{} brokers as {NAME} in the DNS of {DNS}", BROKERS.len());
+    let addresses = look_up_tier(&own).await?;
+    println!("{} brokers as {NAME} in the DNS of {dns}", brokers.len());
     println!("{} instances of tidegate, which answer {TIER} with {addresses:?}\n", instances.len());
-    let mut clients = connect_clients(&addresses, &authority).await?;
+    let mut clients = connect_clients(&addresses, own.ports, &authority).await?;
     let level = print_table(&brokers);
     let echoed = publish(&mut clients).await;
     println!("{echoed} of {CLIENTS} QoS 1 messages went through the tier and came back");
 
-    let outcome = if once { Ok(()) } else { serve_until_ctrl_c(folder.path()).await };
+    let outcome = if once { Ok(()) } else { serve_until_ctrl_c(&own, folder.path()).await };
     drop(clients);
     for instance in &instances {
         instance.stop();
@@ -98,18 +96,22 @@ async fn run(once: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn start_brokers() -> anyhow::Result<Vec<Broker>> {
-    BROKERS
+fn start_brokers(own: &Addresses) -> anyhow::Result<Vec<Broker>> {
+    own.brokers()
         .iter()
         .map(|addr| {
-            let addr = SocketAddr::new((*addr).into(), 1883);
+            let addr = SocketAddr::new((*addr).into(), own.ports.mqtt);
             Broker::start(addr).with_context(|| format!("an embedded broker on {addr}"))
         })
         .collect()
 }
 
-fn start_instances(folder: &Path, authority: &Authority) -> anyhow::Result<Vec<Instance>> {
-    let addresses = INSTANCES.map(|addr| addr.to_string());
+fn start_instances(
+    own: &Addresses,
+    folder: &Path,
+    authority: &Authority,
+) -> anyhow::Result<Vec<Instance>> {
+    let addresses = own.instances().map(|addr| addr.to_string());
     let names: Vec<_> = addresses.iter().map(String::as_str).chain([TIER]).collect();
     let identity = authority.listener(&names);
     std::fs::write(folder.join("server.crt"), identity.cert_pem)?;
@@ -117,11 +119,11 @@ fn start_instances(folder: &Path, authority: &Authority) -> anyhow::Result<Vec<I
     std::fs::write(folder.join("ca.crt"), &authority.cert_pem)?;
     let key = tidegate_gossip::generate_key()?;
     std::fs::write(folder.join("gossip.keys"), key.expose())?;
-    INSTANCES
+    own.instances()
         .iter()
         .enumerate()
         .map(|(index, addr)| {
-            let path = write_config(folder, index, *addr)?;
+            let path = write_config(own, folder, index, *addr)?;
             let config =
                 tidegate::config::load(&path).map_err(|mistakes| anyhow::anyhow!("{mistakes}"))?;
             Ok(Instance::start(&config, Signals::Ignore)?)
@@ -130,59 +132,65 @@ fn start_instances(folder: &Path, authority: &Authority) -> anyhow::Result<Vec<I
 }
 
 /// Writes a configuration file as for `tidegate run -c`.
-fn write_config(folder: &Path, index: usize, addr: Ipv4Addr) -> anyhow::Result<PathBuf> {
+fn write_config(
+    own: &Addresses,
+    folder: &Path,
+    index: usize,
+    addr: Ipv4Addr,
+) -> anyhow::Result<PathBuf> {
     let path = folder.join(format!("lb-{}.toml", index + 1));
+    let Ports { mqtt, tls, websocket, admin, gossip, dns } = own.ports;
     let text = format!(
         r#"[instance]
 name = "lb-{number}"
 workers = 1
 [admin]
-bind = "{addr}:9090"
+bind = "{addr}:{admin}"
 [log]
 access = "off"
 [cluster]
-bind = "{addr}:7946"
-seeds = ["dns+a://{SEEDS}:7946"]
+bind = "{addr}:{gossip}"
+seeds = ["dns+a://{SEEDS}:{gossip}"]
 keys_file = "gossip.keys"
 [name_server]
 zone = "{TIER}"
 addresses = ["{addr}"]
-bind = ["{addr}:{DNS_PORT}"]
+bind = ["{addr}:{dns}"]
 name_servers = ["{SEEDS}"]
 [dns]
-servers = ["{DNS}"]
+servers = ["{dns_server}"]
 [[listeners]]
 name = "mqtt"
-bind = "{addr}:1883"
+bind = "{addr}:{mqtt}"
 protocol = "mqtt"
 pool = "brokers"
 [[listeners]]
 name = "mqtts"
-bind = "{addr}:8883"
+bind = "{addr}:{tls}"
 protocol = "mqtt"
 pool = "brokers"
 tls = {{ cert = "server.crt", key = "server.key" }}
 [[listeners]]
 name = "ws"
-bind = "{addr}:8083"
+bind = "{addr}:{websocket}"
 protocol = "mqtt-ws"
 pool = "brokers"
 [pools.brokers]
-discover = "dns+a://{NAME}:1883"
+discover = "dns+a://{NAME}:{mqtt}"
 health = {{ probe = "mqtt", interval = "1s" }}
 "#,
-        number = index + 1
+        number = index + 1,
+        dns_server = own.dns_server(),
     );
     std::fs::write(&path, text)?;
     Ok(path)
 }
 
 /// Waits until every instance sees all brokers and all other instances, because the demo is not about the first second.
-async fn wait_until_ready(instances: &[Instance]) -> anyhow::Result<()> {
+async fn wait_until_ready(instances: &[Instance], broker_count: usize) -> anyhow::Result<()> {
     for instance in instances {
         let mut tries = 0;
-        while instance.eligible_endpoints() < BROKERS.len() || instance.members() < INSTANCES.len()
-        {
+        while instance.eligible_endpoints() < broker_count || instance.members() < instances.len() {
             tries += 1;
             ensure!(tries < 500, "the tier did not form within 10 s");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -192,13 +200,13 @@ async fn wait_until_ready(instances: &[Instance]) -> anyhow::Result<()> {
 }
 
 /// Queries the instances for their own name, until all of them are in the answer.
-async fn look_up_tier() -> anyhow::Result<Vec<IpAddr>> {
-    let servers = INSTANCES.map(|addr| SocketAddr::from((addr, DNS_PORT))).to_vec();
+async fn look_up_tier(own: &Addresses) -> anyhow::Result<Vec<IpAddr>> {
+    let servers = own.instances().map(|addr| SocketAddr::from((addr, own.ports.dns))).to_vec();
     let settings = DnsSettings { servers, ..DnsSettings::default() };
     for _ in 0..500 {
         // A new resolver each time, because it would keep its answer.
         let found = Resolver::new(&settings).lookup_addrs(TIER, 0).await.unwrap_or_default();
-        if found.len() == INSTANCES.len() {
+        if found.len() == own.instances().len() {
             return Ok(found.iter().map(SocketAddr::ip).collect());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -210,6 +218,7 @@ async fn look_up_tier() -> anyhow::Result<Vec<IpAddr>> {
 /// versions of MQTT.
 async fn connect_clients(
     addresses: &[IpAddr],
+    ports: Ports,
     authority: &Authority,
 ) -> anyhow::Result<Vec<Client>> {
     let tls = authority.client_config();
@@ -218,9 +227,9 @@ async fn connect_clients(
         tokio::time::sleep(BETWEEN_CLIENTS).await;
         let addr = addresses[index % addresses.len()];
         let dialer = match (index / addresses.len()) % 3 {
-            0 => Dialer::plain((addr, 1883).into()),
-            1 => Dialer::tls((addr, 8883).into(), TIER, Arc::clone(&tls)),
-            _ => Dialer::plain((addr, 8083).into()).websocket("/mqtt", &[]),
+            0 => Dialer::plain((addr, ports.mqtt).into()),
+            1 => Dialer::tls((addr, ports.tls).into(), TIER, Arc::clone(&tls)),
+            _ => Dialer::plain((addr, ports.websocket).into()).websocket("/mqtt", &[]),
         };
         let version = [Version::V311, Version::V5][index % 2];
         let connect = Connect::new(version, &format!("demo-{index}"));
@@ -265,17 +274,19 @@ async fn publish(clients: &mut [Client]) -> usize {
     echoed
 }
 
-async fn serve_until_ctrl_c(folder: &Path) -> anyhow::Result<()> {
-    let (ip, folder) = (INSTANCES[0], folder.display());
+async fn serve_until_ctrl_c(own: &Addresses, folder: &Path) -> anyhow::Result<()> {
+    let ip = own.instances()[0];
+    let folder = folder.display();
+    let Ports { mqtt, tls, websocket, admin, dns, .. } = own.ports;
     println!(
         "
 Up until Ctrl-C. The first instance is at {ip}:
-  status page   http://{ip}:9090/
-  terminal      cargo demo top --admin {ip}:9090
-  MQTT          mosquitto_sub -d -h {ip} -t 'demo/#'
-  with TLS      mosquitto_sub -d -h {ip} -p 8883 --cafile {folder}/ca.crt -t 'demo/#'
-  WebSocket     ws://{ip}:8083/mqtt
-  DNS           dig @{ip} -p {DNS_PORT} {TIER}"
+  status page   http://{ip}:{admin}/
+  terminal      cargo demo top --admin {ip}:{admin}
+  MQTT          mosquitto_sub -d -h {ip} -p {mqtt} -t 'demo/#'
+  with TLS      mosquitto_sub -d -h {ip} -p {tls} --cafile {folder}/ca.crt -t 'demo/#'
+  WebSocket     ws://{ip}:{websocket}/mqtt
+  DNS           dig @{ip} -p {dns} {TIER}"
     );
     tokio::signal::ctrl_c().await?;
     Ok(())
