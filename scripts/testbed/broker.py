@@ -21,9 +21,10 @@ BACKLOG = 4096
 class Broker:
     """With several hosts, it stands for a cluster: each is a node, and all have the same sessions."""
 
-    def __init__(self, hosts: Sequence[str], folder: Path, settings: Sequence[str] = ()) -> None:
+    def __init__(self, hosts: Sequence[str], folder: Path, settings: Sequence[str] = (), port: int = Transport.TCP.value) -> None:
         """`settings` are further lines for mosquitto.conf, such as other listeners."""
         self.hosts, self._settings = hosts, settings
+        self._port = port
         self._process: Process | None = None
         self._config, self._log = folder / f"mosquitto-{hosts[0]}.conf", folder / f"mosquitto-{hosts[0]}.log"
 
@@ -35,7 +36,7 @@ class Broker:
         # "user root" keeps the user, whichever it is: a change would undo `bound_to_parent`. Without limits for its queues, the broker
         # drops no message, so every loss is the balancer's. Like EMQX, it queues QoS 0 for absent sessions.
         self._config.write_text(
-            "".join(f"listener {Transport.TCP.value} {host}\n" for host in self.hosts)
+            "".join(f"listener {self._port} {host}\n" for host in self.hosts)
             + "allow_anonymous true\nuser root\nset_tcp_nodelay true\n"
             + "max_queued_messages 0\nmax_inflight_messages 0\nqueue_qos0_messages true\nlog_dest stderr\nlog_dest topic\n"
             + "".join(f"{line}\n" for line in self._settings)

@@ -21,8 +21,9 @@ def binary() -> str:
 
 
 class Instance:
-    def __init__(self, name: str, host: str, folder: Path) -> None:
+    def __init__(self, name: str, host: str, folder: Path, admin_port: int = ADMIN_PORT) -> None:
         self.name, self.host = name, host
+        self.admin_port = admin_port
         self.config, self.log = folder / f"{name}.toml", folder / f"{name}.log"
         # The latest one last.
         self.processes: list[Process] = []
@@ -58,7 +59,7 @@ class Instance:
         return json.loads(result.stdout)
 
     def command_line(self, *arguments: str) -> list[str]:
-        return [binary(), "--admin", f"http://{self.host}:{ADMIN_PORT}", *arguments]
+        return [binary(), "--admin", f"http://{self.host}:{self.admin_port}", *arguments]
 
     # These raise OSError if the API does not answer.
 
@@ -90,7 +91,7 @@ class Instance:
         return round(sum(float(value) for own, value in samples if all(f'{key}="{text}"' in own for key, text in labels.items())))
 
     async def request(self, path: str) -> tuple[int, bytes]:
-        return await http_get(self.host, ADMIN_PORT, path)
+        return await http_get(self.host, self.admin_port, path)
 
 
 async def http_get(host: str, port: int, path: str, token: str | None = None) -> tuple[int, bytes]:

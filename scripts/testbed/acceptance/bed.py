@@ -6,6 +6,7 @@ In the configuration of any server, $folder stands for the folder of the test. I
 import asyncio
 import contextlib
 import inspect
+import socket
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -17,6 +18,7 @@ from ..fake_broker import FakeBroker
 from ..instance import ADMIN_PORT, GOSSIP_PORT, Instance, Json, binary
 from ..machine import packaged
 from ..process import SETUP_TIMEOUT_S, Process, run
+from ..stream import Transport
 
 REPOSITORY = Path(__file__).parents[3]
 
@@ -62,6 +64,29 @@ class Bed:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.cleanup = contextlib.ExitStack()
+        # The ports of the brokers and instances that it starts.
+        self.broker_port = Transport.TCP.value
+        self.admin_port = ADMIN_PORT
+        self.gossip_port = GOSSIP_PORT
+
+    def avoid_usual_ports(self) -> None:
+        """Moves brokers, the API and gossip to free ports, for a test that also runs without a network namespace."""
+        self.broker_port = self.free_port()
+        self.admin_port = self.free_port()
+        self.gossip_port = self.free_port()
+
+    def free_port(self) -> int:
+        """Returns a port that is free for TCP and UDP on all addresses of IPv4.
+
+        A socket that does not listen keeps it until the test ends. The kernel then gives the port to nobody else, and servers can bind it.
+        """
+        while True:
+            tcp = self.cleanup.enter_context(socket.socket())
+            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            tcp.bind(("", 0))
+            with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as udp:
+                udp.bind(tcp.getsockname())
+                return tcp.getsockname()[1]
 
     def write(self, name: str, text: str) -> Path:
         (self.folder / name).write_text(Template(text).safe_substitute(folder=self.folder))
@@ -76,7 +101,7 @@ class Bed:
         return process
 
     async def mosquitto(self, *hosts: str, settings: tuple[str, ...] = ()) -> Broker:
-        broker = Broker(hosts, self.folder, [Template(line).substitute(folder=self.folder) for line in settings])
+        broker = Broker(hosts, self.folder, [Template(line).substitute(folder=self.folder) for line in settings], self.broker_port)
         self.cleanup.callback(broker.kill)
         await broker.start()
         return broker
@@ -110,7 +135,7 @@ class Bed:
 
     def instance(self, name: str = "lb", host: str = LB) -> Instance:
         """Returns an instance that is neither configured nor started."""
-        instance = Instance(name, host, self.folder)
+        instance = Instance(name, host, self.folder, self.admin_port)
         self.cleanup.callback(instance.kill)
         return instance
 
@@ -125,22 +150,27 @@ class Bed:
         await run(other_binary or binary(), "keygen", str(self.folder / "gossip.keys"))
         members = [self.instance(f"lb-{index}", host) for index, host in enumerate(hosts)]
         for member in members:
-            configure(member, CLUSTER + text)
+            configure(member, cluster(self.gossip_port) + text)
         await asyncio.gather(*(start(member, other_binary) for member in members))
         for member in members:
             await eventually(lambda: member.get("status"), lambda status: status["members"] == len(members))
         return members
 
 
-CLUSTER = f"""\
-cluster.bind = "$host:{GOSSIP_PORT}"
-cluster.seeds = ["{TIER[0]}:{GOSSIP_PORT}", "{TIER[1]}:{GOSSIP_PORT}"]
+def cluster(gossip_port: int) -> str:
+    return f"""\
+cluster.bind = "$host:{gossip_port}"
+cluster.seeds = ["{TIER[0]}:{gossip_port}", "{TIER[1]}:{gossip_port}"]
 cluster.keys_file = "gossip.keys"
 """
 
 
-def configure(instance: Instance, text: str, admin: str = f"$host:{ADMIN_PORT}") -> None:
+CLUSTER = cluster(GOSSIP_PORT)
+
+
+def configure(instance: Instance, text: str, admin: str | None = None) -> None:
     """Adds the name and the address of the API. So `text` has to use dotted keys for the tables `instance` and `admin`."""
+    admin = admin or f"$host:{instance.admin_port}"
     text = f'instance.name = "$name"\nadmin.bind = "{admin}"\n{text}'
     instance.write_config(Template(text).substitute(name=instance.name, host=instance.host, folder=instance.config.parent))
 

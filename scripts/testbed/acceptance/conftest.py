@@ -19,6 +19,9 @@ LOG_LINES_SHOWN = 15
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", action="store_true", help="fewer clients, and not the tests that are marked as full")
+    parser.addoption(
+        "--no-namespace", action="store_true", help="use this machine's network, as a user without the right to a namespace does"
+    )
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -51,9 +54,9 @@ def quick(request: pytest.FixtureRequest) -> bool:
 
 
 @pytest.fixture(autouse=True)
-def has_namespace() -> bool:
+def has_namespace(request: pytest.FixtureRequest) -> bool:
     """In its own namespace a test finds all ports free, and the connection tracking of a Docker engine drops none of its packets."""
-    return _enter_new_namespace()
+    return not request.config.getoption("no_namespace") and _enter_new_namespace()
 
 
 @pytest.fixture
