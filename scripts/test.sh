@@ -8,16 +8,24 @@
 # SECTION    only these. They take the binaries in TIDEGATE, LOADGEN and RELEASED, if set, instead of building them.
 #            SEED is the first seed of those that draw fresh ones.
 #
-# It installs nothing and needs no root: missing programs are unpacked into target/tools. The last lines name each test that was skipped.
+# It installs nothing and needs no root: missing programs are unpacked into target/tools. The last lines name each test that was skipped,
+# and what would let it run. The quick gate needs no particular port.
 # With CI=true, a skip that a better machine would avoid is a failure.
 set -euo pipefail
+# First, because the bash of macOS cannot read the files below.
+if [ "$(uname -s)" != Linux ]; then
+    echo "tidegate runs only on Linux, so use Docker on this system: \`docker compose up\` starts a test cluster." >&2
+    exit 1
+fi
 # They are relative to the caller's folder.
 for name in TIDEGATE LOADGEN RELEASED; do
-    if [ -n "${!name-}" ]; then export "$name=$(realpath --canonicalize-missing "${!name}")"; fi
+    if [[ ${!name-} == [^/]* ]]; then export "$name=$PWD/${!name}"; fi
 done
-cd "$(dirname "$0")/.."
+CDPATH='' cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib/common.sh
 . scripts/lib/common.sh
+# shellcheck source=scripts/lib/machine.sh
+. scripts/lib/machine.sh
 # shellcheck source=scripts/gates/sections.sh
 . scripts/gates/sections.sh
 # shellcheck source=scripts/gates/quick.sh
@@ -33,8 +41,10 @@ export CARGO_PROFILE_DEV_INCREMENTAL=false
 if [ -n "${CI-}" ]; then export CARGO_INCREMENTAL=0; fi
 # The result depends on the commit alone. `cargo test` by itself searches new cases in each run.
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
-# Most integration tests wait most of the time.
-export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((4 * $(nproc)))}
+raise_descriptor_limit
+export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(test_threads)}
+# They would reach the processes under test. `tidegate init` tells its user to export the first two, and a terminal may have those of systemd.
+unset TIDEGATE_ADMIN TIDEGATE_TOKEN_FILE TIDEGATE_CONFIG TIDEGATE_FAULTS NOTIFY_SOCKET WATCHDOG_USEC RUNTIME_DIRECTORY STATE_DIRECTORY
 
 reject() {
     printf '%s\n' "$1" >&2

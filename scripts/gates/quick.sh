@@ -1,16 +1,18 @@
 # shellcheck shell=bash disable=SC2154 # scripts/test.sh and its other files set the variables.
 # The quick gate and its sections. Nothing here is optimised, or measures time. Sourced by scripts/test.sh.
 
-QUICK_PACKAGES=(python3=python3 mosquitto=mosquitto mosquitto_pub=mosquitto-clients openssl=openssl ip=iproute2 ss=iproute2)
+QUICK_PACKAGES=(python3=python3 mosquitto=mosquitto mosquitto_pub=mosquitto-clients openssl=openssl ss=iproute2 setpriv=util-linux)
 
 # The same for every command, so that they share one build. Only the binary that ships has jemalloc.
 BUILD=(--locked --no-default-features)
 TESTS=("${BUILD[@]}" --workspace --lib --tests)
-debug=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/debug")
+# shellcheck disable=SC2034 # The other gates use it.
+debug=$(absolute "${CARGO_TARGET_DIR:-target}/debug")
 
 # What downloads runs beside what compiles. A failed test hides no other one.
 quick_gate() {
     local job failed=""
+    require_compilers
     start_job python sections python
     sections build
     is_built=yes
@@ -25,18 +27,20 @@ quick_gate() {
 
 # The unit tests of the testbed and of the gates.
 run_python() {
-    need "${QUICK_PACKAGES[@]}" git=git
-    need_python
+    # This only downloads early, while the build runs. A test that lacks a program is skipped where it would run.
+    need "${QUICK_PACKAGES[@]}" git=git || true
+    pytest_for "the unit tests in Python" || return 0
     python3 -m pytest --quiet scripts/testbed/tests
 }
 
 run_build() { cargo test "${TESTS[@]}" --no-run; }
 
 run_tests() {
-    # Some tests send signals with it.
-    need /bin/kill=procps
     # A test on a paused clock can hang without a deadline. After a minute, the output names it.
-    timeout --foreground 30m cargo test "${TESTS[@]}" --quiet --no-fail-fast
+    local limit=(timeout --foreground 1800)
+    # BusyBox's timeout lacks the option, and stays in the foreground anyway.
+    "${limit[@]}" true 2>/dev/null || limit=(timeout 1800)
+    "${limit[@]}" cargo test "${TESTS[@]}" --quiet --no-fail-fast
 }
 
 # The part of `tests` that builds in a minute.
@@ -46,8 +50,18 @@ run_codecs() {
 }
 
 run_tier() {
-    need "${QUICK_PACKAGES[@]}"
-    need_python
+    local what="the tier with mosquitto"
+    programs_for "$what" "${QUICK_PACKAGES[@]}" && pytest_for "$what" || return 0
+    if ! setpriv --pdeathsig KILL true 2>/dev/null; then
+        skip "$what" "this setpriv lacks --pdeathsig; install that of util-linux 2.33 or later"
+        return
+    fi
     if [ -z "${TIDEGATE-}" ] && [ -z "${is_built-}" ]; then run_build; fi
-    TIDEGATE=$(realpath "${TIDEGATE:-$debug/tidegate}") python3 -m pytest --quiet scripts/testbed/acceptance/test_tier.py
+    # Also where a namespace is permitted, so that CI runs it as those users do who have none.
+    TIDEGATE=${TIDEGATE:-$(target_folder)/debug/tidegate} python3 -m pytest --quiet --no-namespace scripts/testbed/acceptance/test_tier.py
+}
+
+# Cargo's configuration may have moved it.
+target_folder() {
+    cargo metadata --no-deps --format-version 1 | python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])'
 }

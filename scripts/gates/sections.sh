@@ -33,7 +33,7 @@ wait_job() {
     # A test that hangs outlives the cargo that was ended for it.
     [ "$status" -eq 0 ] || kill -- "-${job_pids[$1]}" 2>/dev/null || true
     unset "job_pids[$1]"
-    sed 's/^\(==>\|<==\)/    &/' "$scratch/$1.log"
+    sed -E 's/^(==>|<==)/    &/' "$scratch/$1.log"
     section_end
     [ "$status" -eq 0 ] || printf 'FAILED: %s\n' "$1"
     return "$status"
@@ -65,9 +65,9 @@ finish() {
 list_skips() {
     printf '\n'
     touch "$TIDEGATE_SKIPS"
-    sort --unique "$TIDEGATE_SKIPS" | sed 's/^[a-z]*/skipped:/' | tee "$scratch/listed"
-    if [ "${CI-}" = true ] && grep --quiet ^avoidable "$TIDEGATE_SKIPS"; then
-        sort --unique "$TIDEGATE_SKIPS" | sed -n 's/^avoidable/FAILED, because CI must not skip/p'
+    sort -u "$TIDEGATE_SKIPS" | sed 's/^[a-z]*/skipped:/' | tee "$scratch/listed"
+    if [ "${CI-}" = true ] && grep -q ^avoidable "$TIDEGATE_SKIPS"; then
+        sort -u "$TIDEGATE_SKIPS" | sed -n 's/^avoidable/FAILED, because CI must not skip/p'
         return 1
     fi
 }

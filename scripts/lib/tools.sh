@@ -7,6 +7,8 @@
 #   venv/  Python packages                    conda/  programs from conda-forge
 #   vmlinuz  Debian's kernel, for a guest
 
+# With it, `cd` may go elsewhere, and prints where it went.
+unset CDPATH
 scripts_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
 # Files that several scripts need.
@@ -19,9 +21,19 @@ BROWSER_PACKAGES=(
     '/usr/lib/*/libatomic.so.1=libatomic1'
 )
 
+# absolute PATH: prints the absolute form of a path that need not exist. Only GNU's realpath has an option for that.
+absolute() {
+    local parent
+    if [ -d "$1" ]; then
+        (cd -P -- "$1" && pwd)
+    else
+        parent=$(absolute "$(dirname -- "$1")") && printf '%s/%s\n' "${parent%/}" "$(basename -- "$1")"
+    fi
+}
+
 # Scripts call each other, and the paths must not grow each time.
 if [ -z "${TIDEGATE_TOOLS_ROOT-}" ]; then
-    TIDEGATE_TOOLS=$(cd "$scripts_dir/.." && realpath --canonicalize-missing "${TIDEGATE_TOOLS:-${CARGO_TARGET_DIR:-target}/tools}")
+    TIDEGATE_TOOLS=$(cd "$scripts_dir/.." && absolute "${TIDEGATE_TOOLS:-${CARGO_TARGET_DIR:-target}/tools}")
     export TIDEGATE_TOOLS TIDEGATE_TOOLS_ROOT=$TIDEGATE_TOOLS/root
     # The machine's own programs come before the unpacked ones.
     PATH=$TIDEGATE_TOOLS/venv/bin:$PATH:/usr/sbin:/sbin:$TIDEGATE_TOOLS/conda/bin
@@ -63,6 +75,11 @@ need_python() {
     need python3=python3 && exclusively venv install_requirements "$requirements" && hash -r
 }
 
+# need_pytest: installs only pytest and its plugins. They are pure Python, while ruff and Playwright are large and not built for every machine.
+need_pytest() {
+    need python3=python3 && exclusively venv install_pytest && hash -r
+}
+
 # need_kernel: gets the image of Debian's kernel. `need` would also unpack its modules, udev and systemd.
 need_kernel() {
     [ ! -e "$TIDEGATE_TOOLS/vmlinuz" ] || return 0
@@ -96,7 +113,7 @@ missing_packages() {
     local pair
     for pair in "$@"; do
         is_present "${pair%%=*}" || printf '%s\n' "${pair#*=}"
-    done | sort --unique
+    done | sort -u
 }
 
 is_present() {
@@ -202,6 +219,10 @@ relocate() {
     done < <(find "$1/usr/bin" -type f -exec awk '/^#! ?\/usr\/bin\/python3/ { print FILENAME } { nextfile }' {} + 2>/dev/null)
     # Debian's valgrind is a script already.
     if [ -e "$1/usr/bin/valgrind.bin" ]; then sed -i "1a export VALGRIND_LIB=\"$root/usr/libexec/valgrind\"" "$1/usr/bin/valgrind"; fi
+}
+
+install_pytest() {
+    grep '^pytest' "$scripts_dir/lib/requirements.txt" >"$TIDEGATE_TOOLS/pytest.txt" && install_requirements "$TIDEGATE_TOOLS/pytest.txt"
 }
 
 install_requirements() {

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -73,6 +74,7 @@ async def test_a_section_that_hangs_fails(tmp_path):
     assert record.with_state(State.FAILED) == ["hanging"] and "timed out" in record.table()
 
 
+@pytest.mark.skipif(not shutil.which("git"), reason="git is missing; install it")
 def test_a_result_holds_only_for_its_commit_without_changes(tmp_path, monkeypatch):
     def verdict(*options):
         done = subprocess.run([sys.executable, "-m", "gates", *options], capture_output=True, text=True, check=False)
@@ -116,6 +118,7 @@ def test_a_result_holds_only_for_its_commit_without_changes(tmp_path, monkeypatc
             1,
             "8 passed, 4 failed, 0 skipped",
         ),
+        ("skipped: the tier: install mosquitto\ntest result: ok. 5 passed; 0 failed\n", 2, 0, "4 passed, 0 failed, 2 skipped"),
         ("running 9 tests\n..", 0, 1, "0 passed, 1 failed, 0 skipped"),
     ],
 )
