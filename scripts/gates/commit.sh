@@ -3,7 +3,7 @@
 # Sourced by scripts/test.sh.
 
 STEADY_PACKAGES=(
-    dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime" nft=nftables
+    ip=iproute2 dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime" nft=nftables
     sysctl=procps curl=curl jq=jq strace=strace valgrind=valgrind promtool=prometheus docker-compose=docker-compose objdump=binutils
     mmdebstrap=mmdebstrap "${BROWSER_PACKAGES[@]}"
 )
@@ -13,9 +13,10 @@ steady_sections() {
     start_job shipped build_shipped
     sections tools scripts workflows deny clippy
     if docker info >/dev/null 2>&1; then start_job image ./scripts/package/test-deb.sh --image; fi
-    # These two need the lock of the debug build.
+    # These three need the lock of the debug build.
     debug_loadgen
     last_release
+    sections neighbours
     start_job simulation with_low_priority sections simulation
     start_job sources with_low_priority sections docs long crates fuzz
     wait_job shipped
@@ -90,6 +91,13 @@ run_crates() {
 run_fuzz() { ./scripts/fuzz.sh --check; }
 
 run_simulation() { ./scripts/sim.sh --fixed; }
+
+# Two demos at once, on a machine whose usual ports are in use. They share the libraries of the tests.
+run_neighbours() {
+    cargo build "${BUILD[@]}" --workspace --bin demo --example loadgen
+    # shellcheck disable=SC2016 # The inner shell expands them.
+    ./scripts/lib/with-usual-ports-taken.sh sh -c '"$0" --once & "$0" --once; second=$?; wait $! && exit "$second"' "$debug/demo"
+}
 
 # The sections that test the binary that ships.
 

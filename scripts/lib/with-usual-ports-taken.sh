@@ -1,0 +1,7 @@
+#!/usr/bin/env bash
+# Runs a command while the ports of a workstation's usual servers are in use: with-usual-ports-taken.sh COMMAND...
+set -euo pipefail
+# shellcheck source=scripts/lib/tools.sh
+. "$(dirname "$0")/tools.sh"
+need python3=python3
+exec python3 "$scripts_dir/lib/usual_ports.py" "$@"
