@@ -16,7 +16,7 @@ image=${REGISTRY:-ghcr.io}/${repository,,}
 files=$(mktemp -d)
 trap 'rm -rf "$files"' EXIT
 for folder in "$@"; do
-    (cd "$folder" && sha256sum --check --quiet SHA256SUMS)
+    (cd "$folder" && sha256sum -c SHA256SUMS)
     compgen -G "$folder/tidegate-$version-*image.tar" >/dev/null || { printf '%s has no image of %s\n' "$folder" "$version" >&2 && exit 1; }
     # All folders have the same chart.
     cp "$folder"/tidegate[-_]"$version"* "$files"

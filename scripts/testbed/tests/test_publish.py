@@ -56,7 +56,7 @@ def test_a_fork_gets_one_release_and_one_image_under_its_own_name(folder: Path) 
     assert joined.startswith(f"docker buildx imagetools create --tag {image}:1.2.3 --tag {image}:latest ")
     assert sorted(joined.split()[-2:]) == parts
     assert release == "gh release create v1.2.3 --repo Some-One/Fork"
-    checked = subprocess.check_output(["sha256sum", "--check", "SHA256SUMS"], cwd=folder / "uploaded", text=True)
+    checked = subprocess.check_output(["sha256sum", "-c", "SHA256SUMS"], cwd=folder / "uploaded", text=True)
     assert {line.split(":")[0] for line in checked.splitlines()} == {*FILES["amd64"], *FILES["arm64"]}
 
 
