@@ -30,13 +30,15 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// The time over which the closes are spread if `rate` would miss the deadline. They end a hold before it, but get at least half of
-    /// the time: a storm harms all clients, a shorter hold only the last ones that are slow to come back.
+    /// The time over which the closes are spread if `rate` would take longer than that.
+    ///
+    /// The closes end a hold before the deadline, but get at least half of the time: a storm harms
+    /// all clients, a shorter hold only the last ones that are slow to come back. A stop that kept
+    /// to `rate` beyond this time would give its last clients shorter holds than a larger stop.
     pub fn hurries_over(&self) -> Option<Duration> {
-        let half = self.time / 2;
-        let at_rate =
-            f64::from(self.rate) * self.time.saturating_sub(MARGIN).max(half).as_secs_f64();
-        (self.connections as f64 > at_rate).then(|| self.time_before_holds().max(half))
+        let time = self.time_before_holds().max(self.time / 2);
+        let at_rate = f64::from(self.rate) * time.as_secs_f64();
+        (self.connections as f64 > at_rate).then_some(time)
     }
 
     /// The most connections that `rate` closes so early that each gets a whole hold.
@@ -115,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_stop_that_fits_its_time_keeps_to_the_rate() {
-        for connections in [1, 11_000, 25_900] {
+        for connections in [1, 11_000, 13_250] {
             let seconds = closes(stop(connections));
             assert_eq!(seconds.iter().sum::<usize>(), connections);
             assert!(seconds.iter().all(|closed| *closed <= 501), "{seconds:?}");
@@ -124,10 +126,22 @@ mod tests {
 
     #[test]
     fn a_larger_stop_closes_all_in_time_and_no_twentieth_in_one_second() {
-        for connections in [26_001, 100_000, 1_000_000] {
+        for connections in [13_251, 25_000, 100_000, 1_000_000] {
             let seconds = closes(stop(connections));
             assert_eq!(seconds[..27].iter().sum::<usize>(), connections);
             assert!(seconds.iter().all(|closed| *closed <= connections / 20), "{seconds:?}");
+        }
+    }
+
+    #[test]
+    fn a_stop_with_fewer_clients_never_closes_its_last_one_later() {
+        for hold_s in [0, 10, 30, 120] {
+            let last_closes = (1..=30).map(|thousands| {
+                let stop = Stop { hold: Duration::from_secs(hold_s), ..stop(thousands * 1000) };
+                closes(stop).iter().rposition(|closed| *closed > 0)
+            });
+            let last_closes: Vec<_> = last_closes.collect();
+            assert!(last_closes.is_sorted(), "hold of {hold_s} s: {last_closes:?}");
         }
     }
 
