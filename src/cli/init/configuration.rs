@@ -22,6 +22,7 @@ health.fall = 2
 ///
 /// `routing.empty_after` is left out on purpose: the clients that it moves lose their sessions.
 const EMQX: &str = r#"health.probe = "http" # asks port 18083 whether a node wants new clients
+# Open-source EMQX before 5.9 logs a warning for that, hourly. health.path = "/status" avoids it.
 on_down = "keep" # EMQX lets the clients of a dead host in nowhere for two minutes
 
 # docs/guide/5-emqx.md explains the settings below. Uncomment them in the files of all instances.

@@ -1,7 +1,8 @@
 //! The http probe: a GET whose status is the verdict.
 //!
 //! Made for EMQX's availability check: 200 = up, 503 = evacuating, so draining and not down, 404 = this broker has no such check, so
-//! `/status` is requested. The body only provides the reason text, and is read for a short time at most.
+//! `/status` is requested, and for a while only that. The body only provides the reason text,
+//! and is read for a short time at most.
 //!
 //! Not supported on purpose: redirects, keep-alive between probes (the connect is part of the check), and TLS on other ports than the
 //! pool's own.
@@ -15,12 +16,15 @@ use hyper::client::conn::http1;
 use hyper::header::{CONNECTION, HOST, HeaderMap, HeaderValue, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tidegate_runtime::clock::now;
 use tidegate_tier::endpoint::Target;
 use tidegate_tier::event::ProbeResult;
+use tidegate_tier::health::missing_paths::MissingPaths;
 
 /// Maximum size of status line and headers, and of one piece of a body. hyper accepts no smaller limit.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
@@ -37,6 +41,8 @@ pub(super) struct HttpProbe<'a> {
     pub(super) expected_status: u16,
     pub(super) drain_status: Option<u16>,
     pub(super) fallback_path: Option<&'a str>,
+    /// The brokers that need the fallback path.
+    pub(super) missing_paths: &'a Mutex<MissingPaths>,
     pub(super) headers: Option<&'a HeaderMap>,
     /// The pool's; only used for the pool's own port, because no other port of a broker expects it.
     pub(super) connect_options: ConnectOptions<'a>,
@@ -59,6 +65,9 @@ pub(super) async fn probe(
 ) -> Result<ProbeResult, ProbeError> {
     let result = query_api(target, http_probe, deadline).await;
     let addr = target.id.addr();
+    if result.is_err() {
+        http_probe.missing_paths.lock().forget(addr);
+    }
     let Some(port) = http_probe.port.filter(|port| *port != addr.port()) else {
         return result;
     };
@@ -88,6 +97,11 @@ async fn query_api(
     http_probe: HttpProbe<'_>,
     deadline: &ProbeDeadline,
 ) -> Result<ProbeResult, ProbeError> {
+    let broker = target.id.addr();
+    let lacks_path = http_probe.missing_paths.lock().skips(broker, now());
+    if let Some(path) = http_probe.fallback_path.filter(|_| lacks_path) {
+        return query_fallback(target, http_probe, path, deadline).await;
+    }
     let response = get(target, http_probe, http_probe.path, deadline).await?;
     let status = response.status;
     if status == http_probe.expected_status {
@@ -98,14 +112,24 @@ async fn query_api(
     }
     match http_probe.fallback_path {
         Some(path) if status == StatusCode::NOT_FOUND => {
-            let response = get(target, http_probe, path, deadline).await?;
-            if response.status == StatusCode::OK {
-                Ok(ProbeResult::Up(response.took))
-            } else {
-                Err(ProbeError::BadResponse(format!("{path}: {}", describe(&response))))
-            }
+            http_probe.missing_paths.lock().record(broker, now());
+            query_fallback(target, http_probe, path, deadline).await
         }
         _ => Err(ProbeError::BadResponse(describe(&response))),
+    }
+}
+
+async fn query_fallback(
+    target: &Target,
+    http_probe: HttpProbe<'_>,
+    path: &str,
+    deadline: &ProbeDeadline,
+) -> Result<ProbeResult, ProbeError> {
+    let response = get(target, http_probe, path, deadline).await?;
+    if response.status == StatusCode::OK {
+        Ok(ProbeResult::Up(response.took))
+    } else {
+        Err(ProbeError::BadResponse(format!("{path}: {}", describe(&response))))
     }
 }
 
@@ -223,21 +247,25 @@ mod tests {
     use super::super::testing::{FakeEndpoint, closed_port, long_deadline, short_deadline};
     use super::*;
 
-    const HTTP_PROBE: HttpProbe<'_> = HttpProbe {
-        path: "/check",
-        port: None,
-        expected_status: 200,
-        drain_status: Some(503),
-        fallback_path: Some("/status"),
-        headers: None,
-        connect_options: ConnectOptions {
-            header: ProxyHeader::None,
-            tls: None,
-            known_as: None,
-            sources: &[],
-            websocket: None,
-        },
-    };
+    fn default_probe() -> HttpProbe<'static> {
+        HttpProbe {
+            // Not shared, because a later test may get the port of an earlier one.
+            missing_paths: Box::leak(Box::default()),
+            path: "/check",
+            port: None,
+            expected_status: 200,
+            drain_status: Some(503),
+            fallback_path: Some("/status"),
+            headers: None,
+            connect_options: ConnectOptions {
+                header: ProxyHeader::None,
+                tls: None,
+                known_as: None,
+                sources: &[],
+                websocket: None,
+            },
+        }
+    }
 
     fn is_complete(received: &[u8]) -> bool {
         received.ends_with(b"\r\n\r\n")
@@ -267,7 +295,7 @@ mod tests {
         let deadline = long_deadline();
         let (received, result) = tokio::join!(
             fake.serve(is_complete, b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"),
-            probe(&target, HTTP_PROBE, &deadline)
+            probe(&target, default_probe(), &deadline)
         );
         assert!(matches!(result, Ok(ProbeResult::Up(_))), "{result:?}");
         let port = fake.addr().port();
@@ -284,7 +312,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert("authorization", HeaderValue::from_static("Basic abc"));
         headers.insert(HOST, HeaderValue::from_static("api.example"));
-        let http_probe = HttpProbe { headers: Some(&headers), ..HTTP_PROBE };
+        let http_probe = HttpProbe { headers: Some(&headers), ..default_probe() };
         let (received, _) =
             run_probe(http_probe, b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
         assert_eq!(
@@ -297,14 +325,38 @@ mod tests {
     async fn evacuation_is_draining_with_the_body_as_reason() {
         let reply =
             b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 15\r\n\r\nNODE_EVACUATING";
-        let (_, result) = run_probe(HTTP_PROBE, reply).await;
+        let (_, result) = run_probe(default_probe(), reply).await;
         assert_eq!(
             result.unwrap(),
             ProbeResult::Draining("status 503: NODE_EVACUATING".to_owned())
         );
-        let strict = HttpProbe { drain_status: None, ..HTTP_PROBE };
+        let strict = HttpProbe { drain_status: None, ..default_probe() };
         let (_, result) = run_probe(strict, reply).await;
         assert_eq!(result.unwrap_err().to_string(), "status 503: NODE_EVACUATING");
+    }
+
+    #[tokio::test]
+    async fn a_missing_path_is_requested_again_only_after_a_failed_check() {
+        let fake = FakeEndpoint::bind().await;
+        let target = target(fake.addr());
+        let http_probe = default_probe();
+        for exchanges in [
+            &[("/check", 404), ("/status", 200)][..],
+            &[("/status", 200)],
+            &[("/status", 503)],
+            &[("/check", 200)],
+        ] {
+            let serve = async {
+                for (path, status) in exchanges {
+                    let reply = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n");
+                    let request = fake.serve(is_complete, reply.as_bytes()).await;
+                    assert!(request.starts_with(format!("GET {path} ").as_bytes()), "{path}");
+                }
+            };
+            let deadline = long_deadline();
+            let ((), result) = tokio::join!(serve, probe(&target, http_probe, &deadline));
+            assert_eq!(result.is_err(), exchanges == [("/status", 503)], "{result:?}");
+        }
     }
 
     #[tokio::test]
@@ -314,7 +366,7 @@ mod tests {
             (b"HTTP/1.1 204 No Content\r\n\r\n", "status 204"),
             (b"HTTP/1.1 302 Found\r\nlocation: /\r\ncontent-length: 0\r\n\r\n", "status 302"),
         ] {
-            let (_, result) = run_probe(HTTP_PROBE, reply).await;
+            let (_, result) = run_probe(default_probe(), reply).await;
             assert_eq!(result.unwrap_err().to_string(), expected);
         }
     }
@@ -334,7 +386,8 @@ mod tests {
                 let first = fake.serve(is_complete, NOT_FOUND).await;
                 (first, fake.serve(is_complete, second).await)
             };
-            let (received, result) = tokio::join!(served, probe(&target, HTTP_PROBE, &deadline));
+            let (received, result) =
+                tokio::join!(served, probe(&target, default_probe(), &deadline));
             assert!(received.0.starts_with(b"GET /check "));
             assert!(received.1.starts_with(b"GET /status "));
             match expected {
@@ -342,7 +395,7 @@ mod tests {
                 Some(reason) => assert_eq!(result.unwrap_err().to_string(), reason),
             }
         }
-        let without = HttpProbe { fallback_path: None, ..HTTP_PROBE };
+        let without = HttpProbe { fallback_path: None, ..default_probe() };
         let (_, result) = run_probe(without, NOT_FOUND).await;
         assert_eq!(result.unwrap_err().to_string(), "status 404");
     }
@@ -351,7 +404,7 @@ mod tests {
     async fn a_huge_body_is_cut_and_shown_in_part() {
         let mut reply = b"HTTP/1.1 503 Busy\r\ncontent-length: 10000000\r\n\r\n".to_vec();
         reply.extend(b"x".repeat(4_000_000));
-        let (_, result) = run_probe(HTTP_PROBE, &reply).await;
+        let (_, result) = run_probe(default_probe(), &reply).await;
         let Ok(ProbeResult::Draining(reason)) = result else { panic!("{result:?}") };
         assert_eq!(reason.len(), REASON_BYTES_MAX);
         assert!(reason.starts_with("status 503: xxx"));
@@ -362,7 +415,7 @@ mod tests {
         let endless = [&b"HTTP/1.1 200 OK\r\n"[..], &b"a: b\r\n".repeat(100_000)].concat();
         let long = [&b"HTTP/1.1 200 OK\r\na: "[..], &b"b".repeat(1_000_000)].concat();
         for reply in [&b"\x20\x02\x00\x00 not http at all\r\n\r\n"[..], b"", &endless, &long] {
-            let (_, result) = run_probe(HTTP_PROBE, reply).await;
+            let (_, result) = run_probe(default_probe(), reply).await;
             let reason = result.unwrap_err().to_string();
             assert!(reason.starts_with("response "), "{reason}");
         }
@@ -374,7 +427,7 @@ mod tests {
         let target = target(fake.addr());
         let deadline = short_deadline();
         let (_, result) =
-            tokio::join!(fake.serve(|_| false, b""), probe(&target, HTTP_PROBE, &deadline));
+            tokio::join!(fake.serve(|_| false, b""), probe(&target, default_probe(), &deadline));
         assert_eq!(result.unwrap_err().to_string(), "response timed out after 50ms");
     }
 
@@ -386,7 +439,7 @@ mod tests {
         let http_probe = HttpProbe {
             port: Some(fake.addr().port()),
             connect_options: ProxyHeader::V2.into(),
-            ..HTTP_PROBE
+            ..default_probe()
         };
         let reply = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
         let (received, _, result) = tokio::join!(
@@ -420,7 +473,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_pools_own_port_gets_the_proxy_header() {
-        let http_probe = HttpProbe { connect_options: ProxyHeader::V2.into(), ..HTTP_PROBE };
+        let http_probe = HttpProbe { connect_options: ProxyHeader::V2.into(), ..default_probe() };
         let reply = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
         let (received, result) = run_probe(http_probe, reply).await;
         assert!(matches!(result, Ok(ProbeResult::Up(_))), "{result:?}");

@@ -52,6 +52,7 @@ impl ProbeManager {
             pool: pool.clone(),
             settings: settings.clone(),
             dual_stack: dual_stack.clone(),
+            missing_paths: parking_lot::Mutex::default(),
         };
         self.spawn_with(prober, tasks)
     }

@@ -4,12 +4,14 @@ use super::dial::{ConnectOptions, ProbeDeadline};
 use super::http::HttpProbe;
 use super::outcome::ProbeOutcome;
 use super::{MqttLogin, Probe, Settings, addresses, http, mqtt, tcp};
+use parking_lot::Mutex;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tidegate_runtime::dual_stack::DualStack;
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::ProbeResult;
+use tidegate_tier::health::missing_paths::MissingPaths;
 use tokio::io::DuplexStream;
 
 /// Probes an endpoint once. Ends by itself; dropping the future abandons the probe.
@@ -41,6 +43,7 @@ pub(super) struct NetworkProber {
     pub(super) pool: String,
     pub(super) settings: Settings,
     pub(super) dual_stack: DualStack,
+    pub(super) missing_paths: Mutex<MissingPaths>,
 }
 
 impl Prober for NetworkProber {
@@ -66,6 +69,7 @@ impl NetworkProber {
                     expected_status: *expected_status,
                     drain_status: *drain_status,
                     fallback_path: fallback_path.as_deref(),
+                    missing_paths: &self.missing_paths,
                     headers: Some(headers),
                     connect_options,
                 };
@@ -125,6 +129,7 @@ mod tests {
                 pool: "emqx".to_owned(),
                 settings,
                 dual_stack: DualStack::default(),
+                missing_paths: Mutex::default(),
             };
             let target = Target::plain(fake.addr().into());
             let (received, outcome) = tokio::join!(
