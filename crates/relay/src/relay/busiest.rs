@@ -18,8 +18,15 @@ pub const WINDOW: Duration = Duration::from_secs(600);
 
 const ROW_ENTRIES: usize = 8;
 
-/// Rows for each kind of name. All three take 350 KB for each worker, without the names.
-const ROWS: usize = 128;
+/// Rows for each kind of name, over all workers. Each worker sees only its part of the connections.
+/// A row of all three kinds takes 2.7 kB, without the names.
+const ROWS_TOTAL: usize = 512;
+
+/// The fewest rows of a worker. A client in a loop reaches all workers, and needs an entry in each.
+const ROWS_MIN: usize = 16;
+
+/// The most rows of a worker.
+const ROWS_MAX: usize = 128;
 
 /// The table is read in this many pieces, because its worker needs it whenever a connection ends.
 pub(super) const PIECES: usize = 32;
@@ -168,9 +175,10 @@ fn entry_for(row: &mut [Entry; ROW_ENTRIES], hash: u64, half: u64) -> Option<&mu
 
 impl BusiestClients {
     /// Clients must not know the seed.
-    pub(super) fn new(seed: u64, now: Instant) -> Self {
+    pub(super) fn new(seed: u64, workers: usize, now: Instant) -> Self {
+        let count = (ROWS_TOTAL / workers).clamp(ROWS_MIN, ROWS_MAX);
         let empty = || std::array::from_fn(|_| Entry::new(0, now));
-        let rows = || std::iter::repeat_with(empty).take(ROWS).collect();
+        let rows = || std::iter::repeat_with(empty).take(count).collect();
         Self { seed, began: now, kinds: [rows(), rows(), rows()] }
     }
 
@@ -211,7 +219,8 @@ impl BusiestClients {
     ) {
         let half = self.half(now);
         let rows = &mut self.kinds[kind as usize];
-        let row = &mut rows[usize::try_from(hash % ROWS as u64).unwrap_or(0)];
+        let index = usize::try_from(hash % rows.len() as u64).unwrap_or(0);
+        let row = &mut rows[index];
         let Some(entry) = entry_for(row, hash, half) else {
             return;
         };
@@ -297,7 +306,7 @@ mod tests {
     #[test]
     fn a_client_in_a_loop_is_found_among_many_that_come_once() {
         let start = Instant::now();
-        let mut busiest = BusiestClients::new(7, start);
+        let mut busiest = BusiestClients::new(7, 1, start);
         let at = |step: u32| start + Duration::from_millis(5) * step;
         for step in 0..100_000 {
             busiest.record(ended(&format!("meter-{step}")), at(step));
@@ -318,7 +327,7 @@ mod tests {
     #[test]
     fn an_ipv6_prefix_is_one_source() {
         let start = Instant::now();
-        let mut busiest = BusiestClients::new(7, start);
+        let mut busiest = BusiestClients::new(7, 1, start);
         for address in ["2001:db8::1", "2001:db8::2"] {
             busiest
                 .record(EndedConnection { address: address.parse().unwrap(), ..ended("") }, start);
@@ -329,7 +338,7 @@ mod tests {
     #[test]
     fn connections_are_forgotten_after_ten_to_fifteen_minutes() {
         let start = Instant::now();
-        let mut busiest = BusiestClients::new(7, start);
+        let mut busiest = BusiestClients::new(7, 1, start);
         let refused = EndedConnection { reason: CloseReason::Banned, ..ended("a") };
         busiest.record(refused, start);
         busiest.record(ended("a"), start + WINDOW);
@@ -341,5 +350,24 @@ mod tests {
         let found = stats(&busiest, start + WINDOW * 3 / 2, 0);
         assert_eq!(of(&found, "a").unwrap().connects, 1);
         assert_eq!(stats(&busiest, start + WINDOW * 5 / 2, 0), []);
+    }
+
+    #[test]
+    fn the_tables_of_many_workers_are_small_and_still_find_a_client_in_a_loop() {
+        const WORKERS: usize = 96;
+        let start = Instant::now();
+        let mut busiest = BusiestClients::new(7, WORKERS, start);
+        let bytes: usize = busiest.kinds.iter().map(|rows| size_of_val(rows.as_slice())).sum();
+        assert!(WORKERS * bytes < 5_000_000, "{bytes} bytes for each");
+        // One worker's part of a storm of 100 000 clients.
+        for step in 0..1000 {
+            let now = start + Duration::from_millis(step);
+            busiest.record(ended(&format!("meter-{step}")), now);
+            if step % 50 == 0 {
+                busiest.record(ended("loop"), now);
+            }
+        }
+        let all = stats(&busiest, start + Duration::from_secs(1), 0);
+        assert!(of(&all, "loop").is_some_and(|found| found.connects >= 10));
     }
 }

@@ -12,8 +12,14 @@ use tidegate_wire::network::Network;
 
 const RETENTION: Duration = Duration::from_secs(600);
 
-/// Rows of eight sources: 768 KiB at most.
-const ROWS: usize = 2048;
+/// Rows of eight sources over all workers: 3 MiB at most.
+const ROWS_TOTAL: usize = 8192;
+
+/// The fewest rows of a worker. A source that retries reaches all workers.
+const ROWS_MIN: usize = 128;
+
+/// The most rows of a worker.
+const ROWS_MAX: usize = 2048;
 
 /// A household has a whole IPv6 /64.
 const SOURCE: Prefixes = Prefixes { v4: 32, v6: 64 };
@@ -68,11 +74,11 @@ pub struct RefusalTable {
 
 impl RefusalTable {
     /// Starts empty. Clients must not know the seed.
-    pub fn new(seed: u64, now: Instant) -> Self {
+    pub fn new(seed: u64, workers: usize, now: Instant) -> Self {
         Self {
             key: SourceKey(seed),
             began: now,
-            sources: SourceTable::new(ROWS),
+            sources: SourceTable::new((ROWS_TOTAL / workers).clamp(ROWS_MIN, ROWS_MAX)),
             listeners: Vec::new(),
         }
     }
@@ -180,7 +186,7 @@ mod tests {
     #[test]
     fn a_source_is_one_record_until_ten_minutes_after_its_last_refusal() {
         let start = Instant::now();
-        let mut refused = RefusalTable::new(7, start);
+        let mut refused = RefusalTable::new(7, 1, start);
         let at = |seconds| start + Duration::from_secs(seconds);
         let client = "2001:db8::1".parse().unwrap();
         refused.record(client, CloseReason::SourceRate, "mqtt", at(0));
@@ -206,7 +212,7 @@ mod tests {
     #[test]
     fn a_flood_evicts_no_record_and_takes_bounded_memory() {
         let start = Instant::now();
-        let mut refused = RefusalTable::new(7, start);
+        let mut refused = RefusalTable::new(7, 1, start);
         let client = address(0x0a00_0001);
         refused.record(client, CloseReason::AddressLimit, "mqtt", start);
         assert!(refused.sources.bytes() < 1024, "the first refusal costs little");

@@ -95,6 +95,8 @@ impl ConnectionRegistry {
         // At the start, while there are descriptors.
         let kernel = KernelSupport::get();
         let reactor = Arc::new(Reactor::new()?);
+        let workers = buffers.workers();
+        let now = Instant::now().into_std();
         Ok(Self {
             table: Mutex::new(Table {
                 connections: Slab::new(),
@@ -111,12 +113,12 @@ impl ConnectionRegistry {
             first_check: AtomicU32::new(NEVER),
             is_leaving: AtomicBool::new(false),
             supports_positions: AtomicBool::new(false),
-            keepalive: KeepalivePacer::new(Arc::clone(&reactor), buffers.workers(), kernel),
+            keepalive: KeepalivePacer::new(Arc::clone(&reactor), workers, kernel),
             pressure: WorkerPressure::new(Arc::clone(buffers.pressure())),
             reactor,
             buffers,
-            refused: Mutex::new(RefusalTable::new(fastrand::u64(..), Instant::now().into_std())),
-            busiest: Mutex::new(BusiestClients::new(fastrand::u64(..), Instant::now().into_std())),
+            refused: Mutex::new(RefusalTable::new(fastrand::u64(..), workers, now)),
+            busiest: Mutex::new(BusiestClients::new(fastrand::u64(..), workers, now)),
         })
     }
 
