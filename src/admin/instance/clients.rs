@@ -37,7 +37,7 @@ pub(crate) struct LiveClients {
 impl LiveClients {
     pub(crate) fn find(&self, query: &ClientQuery) -> ClientsView {
         if query.sort == ClientSort::Connects && query.selector.is_none() {
-            return ClientsView { busiest: self.busiest(query.limit, 0), ..ClientsView::default() };
+            return ClientsView { busiest: self.busiest(query.limit), ..ClientsView::default() };
         }
         let mut bytes_left = CLIENTS_BYTES_MAX;
         let mut view = match query.sort {
@@ -75,14 +75,10 @@ impl LiveClients {
         view
     }
 
-    /// The clients that connected most often lately. Leaves out many of those with fewer than `connects_min` connects.
-    pub(crate) fn busiest(&self, limit: usize, connects_min: u64) -> Vec<BusiestView> {
-        // The connections of a client are spread about evenly over the workers.
-        let on_each = connects_min / (2 * self.worker_slots.len() as u64).max(1);
-        let visits = self
-            .worker_slots
-            .iter()
-            .flat_map(|worker_slot| worker_slot.registry.connect_stats(on_each));
+    /// The clients that connected most often lately.
+    fn busiest(&self, limit: usize) -> Vec<BusiestView> {
+        let visits =
+            self.worker_slots.iter().flat_map(|worker_slot| worker_slot.registry.connect_stats());
         let view = |visits: ConnectStats| BusiestView {
             kind: visits.kind.label().to_owned(),
             name: visits.name,

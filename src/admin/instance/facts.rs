@@ -8,6 +8,7 @@ use crate::closing::{api_key_problem, vanished_obstacle};
 use crate::running::pools::RunningPool;
 use std::time::{Duration, Instant};
 use tidegate_brokers::pool::{EndpointReport, Pool};
+use tidegate_relay::relay::busiest::RefusedAddress;
 use tidegate_runtime::clock::{now, wall_time};
 use tidegate_runtime::close_reason::{ByReason, CloseReason};
 use tidegate_tier::balance::SILENT_AFTER;
@@ -142,13 +143,9 @@ impl InstanceBackend {
             reason.is_refusal() && *reason != CloseReason::NoEndpoint && closed[*reason] > 0
         };
         let reasons: Vec<_> = CloseReason::ALL.into_iter().filter(is_counted).collect();
-        let mut sources =
-            if reasons.is_empty() { Vec::new() } else { self.clients.busiest(usize::MAX, 1) };
-        sources.retain(|one| one.kind == "address" && one.last_ago_s < RECENT.as_secs());
-        sources.order_by_key(|one| std::cmp::Reverse(one.refused));
+        let sources = if reasons.is_empty() { Vec::new() } else { self.refused_addresses() };
         let count = |reason: CloseReason| {
-            let sources =
-                sources.iter().filter(|one| one.last_refusal.as_deref() == Some(reason.label()));
+            let sources = sources.iter().filter(|one| one.reason == reason);
             RefusalCount {
                 reason: reason.label().to_owned(),
                 summary: reason.summary().to_owned(),
@@ -167,6 +164,24 @@ impl InstanceBackend {
             }
         };
         reasons.into_iter().map(count).collect()
+    }
+
+    /// The recently refused addresses of all workers, those with the most refusals first.
+    fn refused_addresses(&self) -> Vec<RefusedAddress> {
+        let mut all = Vec::new();
+        for worker in &*self.clients.worker_slots {
+            all.extend(worker.registry.refused_addresses(RECENT));
+        }
+        all.order_by(|a, b| (&a.name, a.reason as u8).cmp(&(&b.name, b.reason as u8)));
+        all.dedup_by(|other, first| {
+            let is_same = other.name == first.name && other.reason == first.reason;
+            if is_same {
+                first.refused = first.refused.saturating_add(other.refused);
+            }
+            is_same
+        });
+        all.order_by_key(|one| std::cmp::Reverse(one.refused));
+        all
     }
 
     fn store_problem(&self) -> Option<Problem> {

@@ -71,6 +71,17 @@ pub struct ConnectStats {
     pub last_refusal: Option<CloseReason>,
 }
 
+/// An address that has been refused, and has connected recently.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RefusedAddress {
+    /// The address; an IPv6 address stands for its /64.
+    pub name: String,
+    /// The reason of its last refusal.
+    pub reason: CloseReason,
+    /// Its refusals within [`WINDOW`], at least.
+    pub refused: u32,
+}
+
 /// A connection that has ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EndedConnection<'v> {
@@ -107,6 +118,8 @@ pub(super) struct BusiestClients {
     seed: u64,
     began: Instant,
     kinds: [Vec<[Entry; ROW_ENTRIES]>; 3],
+    /// When the worker has last refused a client.
+    refused_at: Option<Instant>,
 }
 
 impl HalfCounts {
@@ -179,7 +192,7 @@ impl BusiestClients {
         let count = (ROWS_TOTAL / workers).clamp(ROWS_MIN, ROWS_MAX);
         let empty = || std::array::from_fn(|_| Entry::new(0, now));
         let rows = || std::iter::repeat_with(empty).take(count).collect();
-        Self { seed, began: now, kinds: [rows(), rows(), rows()] }
+        Self { seed, began: now, kinds: [rows(), rows(), rows()], refused_at: None }
     }
 
     pub(super) fn record(&mut self, ended: EndedConnection<'_>, now: Instant) {
@@ -238,16 +251,12 @@ impl BusiestClients {
         (entry.last_reason, entry.last) = (ended.reason, now);
         if is_refused {
             entry.last_refusal = Some(ended.reason);
+            self.refused_at = Some(now);
         }
     }
 
-    /// The names in one of the [`PIECES`] that connected at least `connects_min` times within the window, in no particular order.
-    pub(super) fn stats(
-        &self,
-        piece: usize,
-        now: Instant,
-        connects_min: u64,
-    ) -> impl Iterator<Item = ConnectStats> {
+    /// The names in one of the [`PIECES`] that connected within the window, in no particular order.
+    pub(super) fn stats(&self, piece: usize, now: Instant) -> impl Iterator<Item = ConnectStats> {
         let half = self.half(now);
         let kinds = [BusiestKind::ClientId, BusiestKind::User, BusiestKind::Address]
             .into_iter()
@@ -261,8 +270,7 @@ impl BusiestClients {
             let over = usize::try_from(half.saturating_sub(entry.half)).unwrap_or(usize::MAX);
             let kept = entry.halves.len().saturating_sub(over);
             entry.halves[..kept].iter().for_each(|half| counts.add(*half));
-            let is_wanted = counts.connects > 0 && u64::from(counts.connects) >= connects_min;
-            is_wanted.then(|| ConnectStats {
+            (counts.connects > 0).then(|| ConnectStats {
                 kind,
                 name: entry.name.clone(),
                 connects: counts.connects,
@@ -273,6 +281,22 @@ impl BusiestClients {
                 last_refusal: entry.last_refusal,
             })
         })
+    }
+
+    /// The refused addresses whose last connection has ended within `span`. This copies no other
+    /// entry, and reads none if the worker has refused nobody in that time.
+    pub(super) fn refused_addresses(&self, span: Duration, now: Instant) -> Vec<RefusedAddress> {
+        if self.refused_at.is_none_or(|at| now >= at + span) {
+            return Vec::new();
+        }
+        let entries = self.kinds[BusiestKind::Address as usize].iter().flatten();
+        let refused = entries.filter_map(|entry| {
+            let reason = entry.last_refusal.filter(|_| now < entry.last + span)?;
+            let refused =
+                entry.halves.iter().fold(0_u32, |sum, half| sum.saturating_add(half.refused));
+            (refused > 0).then(|| RefusedAddress { name: entry.name.clone(), reason, refused })
+        });
+        refused.collect()
     }
 
     fn half(&self, now: Instant) -> u64 {
@@ -295,8 +319,8 @@ mod tests {
         }
     }
 
-    fn stats(busiest: &BusiestClients, now: Instant, connects_min: u64) -> Vec<ConnectStats> {
-        (0..PIECES).flat_map(|piece| busiest.stats(piece, now, connects_min)).collect()
+    fn stats(busiest: &BusiestClients, now: Instant) -> Vec<ConnectStats> {
+        (0..PIECES).flat_map(|piece| busiest.stats(piece, now)).collect()
     }
 
     fn of<'v>(all: &'v [ConnectStats], name: &str) -> Option<&'v ConnectStats> {
@@ -314,7 +338,7 @@ mod tests {
                 busiest.record(ended("loop"), at(step));
             }
         }
-        let all = stats(&busiest, at(100_000), 0);
+        let all = stats(&busiest, at(100_000));
         let found = of(&all, "loop").unwrap();
         assert!((200..=250).contains(&found.connects), "{found:?}");
         let others =
@@ -332,7 +356,7 @@ mod tests {
             busiest
                 .record(EndedConnection { address: address.parse().unwrap(), ..ended("") }, start);
         }
-        assert_eq!(of(&stats(&busiest, start, 2), "2001:db8::/64").unwrap().connects, 2);
+        assert_eq!(of(&stats(&busiest, start), "2001:db8::/64").unwrap().connects, 2);
     }
 
     #[test]
@@ -342,14 +366,14 @@ mod tests {
         let refused = EndedConnection { reason: CloseReason::Banned, ..ended("a") };
         busiest.record(refused, start);
         busiest.record(ended("a"), start + WINDOW);
-        let found = stats(&busiest, start + WINDOW, 0);
+        let found = stats(&busiest, start + WINDOW);
         let both = of(&found, "a").unwrap();
         assert_eq!((both.connects, both.refused, both.bytes), (2, 1, 20));
         assert_eq!(both.last_reason, CloseReason::ClientClosed);
         assert_eq!(both.last_refusal, Some(CloseReason::Banned));
-        let found = stats(&busiest, start + WINDOW * 3 / 2, 0);
+        let found = stats(&busiest, start + WINDOW * 3 / 2);
         assert_eq!(of(&found, "a").unwrap().connects, 1);
-        assert_eq!(stats(&busiest, start + WINDOW * 5 / 2, 0), []);
+        assert_eq!(stats(&busiest, start + WINDOW * 5 / 2), []);
     }
 
     #[test]
@@ -367,7 +391,25 @@ mod tests {
                 busiest.record(ended("loop"), now);
             }
         }
-        let all = stats(&busiest, start + Duration::from_secs(1), 0);
+        let all = stats(&busiest, start + Duration::from_secs(1));
         assert!(of(&all, "loop").is_some_and(|found| found.connects >= 10));
+    }
+
+    #[test]
+    fn only_addresses_with_a_recent_refusal_are_copied() {
+        let start = Instant::now();
+        let span = Duration::from_secs(20);
+        let mut busiest = BusiestClients::new(7, 1, start);
+        let stranger = EndedConnection { reason: CloseReason::NotMqtt, ..ended("") };
+        busiest.record(EndedConnection { address: [10, 0, 0, 2].into(), ..stranger }, start);
+        for last in 0..=255 {
+            let served = EndedConnection { address: [10, 0, 1, last].into(), ..ended("meter") };
+            busiest.record(served, start + span);
+        }
+        busiest.record(stranger, start + span);
+        let expected =
+            RefusedAddress { name: "10.0.0.1".into(), reason: CloseReason::NotMqtt, refused: 1 };
+        assert_eq!(busiest.refused_addresses(span, start + span), [expected]);
+        assert_eq!(busiest.refused_addresses(span, start + 2 * span), []);
     }
 }

@@ -12,7 +12,7 @@ use super::ticker::NEVER;
 use super::worker_clock::WorkerClock;
 use crate::reactor::Reactor;
 use crate::reactor::waker::Waker;
-use crate::relay::busiest::{self, BusiestClients, ConnectStats, EndedConnection};
+use crate::relay::busiest::{self, BusiestClients, ConnectStats, EndedConnection, RefusedAddress};
 use crate::relay::refusals::{RefusalSummary, RefusalTable};
 use parking_lot::Mutex;
 use slab::Slab;
@@ -168,15 +168,20 @@ impl ConnectionRegistry {
         self.record_ended(ended, Instant::now().into_std());
     }
 
-    /// The clients that connected to this worker at least `connects_min` times.
-    pub fn connect_stats(&self, connects_min: u64) -> Vec<ConnectStats> {
+    /// The clients that connected to this worker most often.
+    pub fn connect_stats(&self) -> Vec<ConnectStats> {
         let now = Instant::now().into_std();
         let mut stats = Vec::new();
         for piece in 0..busiest::PIECES {
-            stats.extend(self.busiest.lock().stats(piece, now, connects_min));
+            stats.extend(self.busiest.lock().stats(piece, now));
             give_way();
         }
         stats
+    }
+
+    /// The addresses that this worker has refused, and that have connected within `span`.
+    pub fn refused_addresses(&self, span: Duration) -> Vec<RefusedAddress> {
+        self.busiest.lock().refused_addresses(span, Instant::now().into_std())
     }
 
     /// Clients of a network that were refused lately.
