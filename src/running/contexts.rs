@@ -80,10 +80,12 @@ impl Builder<'_> {
                 RouteRule { text: rule.to_string(), label: rule.label(), pool: rule.pool.clone() };
             (rule.clone(), self.of_rule(&shown))
         };
-        let rules = rules.iter().map(by_rule).collect();
+        let rules: Vec<_> = rules.iter().map(by_rule).collect();
         let own = self.context(&self.settings.pool, PoolRoute::default());
         let legacy = self.settings.legacy_pool().map(|pool| self.legacy(pool));
-        Arc::new(ListenerContext { routes, legacy, rules, ..own })
+        let has_rules = routes.is_some() || legacy.is_some() || !rules.is_empty();
+        let without_rules = has_rules.then(|| Arc::new(own.clone()));
+        Arc::new(ListenerContext { routes, legacy, rules, without_rules, ..own })
     }
 
     fn of_rule(&self, rule: &RouteRule) -> Arc<ListenerContext> {
@@ -137,6 +139,7 @@ impl Builder<'_> {
             routes: None,
             legacy: None,
             rules: Vec::new(),
+            without_rules: None,
             fallback: None,
             wills: Arc::clone(wills),
             outbound: outbound.clone(),

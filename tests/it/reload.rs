@@ -441,3 +441,30 @@ async fn probes_follow_a_reloaded_websocket_path() {
     assert_eq!(code, 0, "{output}");
     wait::until("a probe of the second path", || is_probed("/second")).await;
 }
+
+#[tokio::test]
+async fn clients_that_stay_keep_no_rules_alive_after_a_reload() {
+    const WORKERS: &str = "[instance]\nworkers = 8";
+    let bind = free_port();
+    let rules: Vec<_> =
+        (0..400).map(|n| format!("{{ username = \"tenant-{n}\", pool = \"other\" }}")).collect();
+    let rules = format!("rules = [{}]", rules.join(", "));
+    let file = |brokers: &[FakeBroker; 2]| {
+        listener("a", bind, "own", &rules)
+            + &pool("own", &[(brokers[0].addr(), 1)])
+            + &pool("other", &[(brokers[1].addr(), 1)])
+    };
+    let live = LiveInstance::start(WORKERS, file).await;
+    let mut devices = Vec::new();
+    let mut sizes_kb = Vec::new();
+    for _ in 0..16 {
+        for _ in 0..16 {
+            devices.push(Device::connect(bind, &format!("meter-{}", devices.len())).await);
+        }
+        assert_eq!(live.reload(WORKERS, &file(&live.brokers)).0, 0);
+        let size = live.process.running.status_field("RssAnon").unwrap();
+        sizes_kb.push(size.trim_end_matches(" kB").parse::<u64>().unwrap());
+    }
+    // The rules of all workers take about 5 MB, and the first reloads fill the allocator's caches.
+    assert!(sizes_kb[15] < sizes_kb[3] + 20_000, "{sizes_kb:?}");
+}

@@ -57,6 +57,13 @@ impl RunningBinary {
         self.child.id()
     }
 
+    /// A value in /proc/PID/status. `None`: this kernel does not have it.
+    pub(crate) fn status_field(&self, name: &str) -> Option<String> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.id())).unwrap();
+        let value = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        value.map(|value| value.trim().to_owned())
+    }
+
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap()
     }

@@ -44,12 +44,12 @@ pub(super) fn rules(table: &ConfigTable<'_>, has_certificates: bool, has_names: 
         table.mistake("rewrite", message);
     }
     MqttRules {
-        deny: table.section(
+        deny: Arc::new(table.section(
             "deny",
             "Refuses clients before a broker is contacted, by the CONNECT as the client sent it. They get the CONNACK of their MQTT \
              version.",
             deny,
-        ),
+        )),
         rewrite,
         limits: table
             .option(

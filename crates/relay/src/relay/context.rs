@@ -22,7 +22,7 @@ pub const LEGACY_RULE: &str = "tls.legacy_pool";
 pub type SniRoutes = ServerNames<Option<Arc<ListenerContext>>>;
 
 /// The same context twice, with other tallies. So the bytes of a connection are counted by zone, and a message costs no more.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ZoneContexts {
     /// Decides which of the two applies.
     pub zones: Zones,
@@ -40,7 +40,7 @@ impl ZoneContexts {
 }
 
 /// What all connections of one listener on one worker share.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ListenerContext {
     /// The names of listener and pool.
     pub origin: Arc<ConnectionOrigin>,
@@ -58,6 +58,9 @@ pub struct ListenerContext {
     pub legacy: Option<Arc<Self>>,
     /// The listener's rules, with the contexts of their pools. Empty in those contexts.
     pub rules: Vec<(Rule, Arc<Self>)>,
+    /// The same context without `routes`, `legacy` and `rules`, if it has any. A joined client
+    /// changes to it, or it would keep the contexts of all rules alive after a reload.
+    pub without_rules: Option<Arc<Self>>,
     /// The same listener with the pool that clients go to while this one accepts none.
     pub fallback: Option<Arc<Self>>,
     /// The held wills of the instance.

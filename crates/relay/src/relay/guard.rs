@@ -79,6 +79,7 @@ impl ConnectionGuard {
         let accepted = now.checked_sub(state.age).unwrap_or(now);
         let context = context.for_adopted(state);
         let mut guard = Self::open(context, state.client, accepted);
+        guard.release_rules();
         let connection = &guard.connection;
         if connection.origin().pool != state.pool {
             connection.set_origin(&Arc::new(ConnectionOrigin {
@@ -174,8 +175,16 @@ impl ConnectionGuard {
         }
     }
 
+    /// Lets go of the listener's rules, which a client that has its pool no longer needs.
+    fn release_rules(&mut self) {
+        if let Some(context) = &self.context.without_rules {
+            self.context = Arc::clone(context);
+        }
+    }
+
     pub(super) fn record_join(&mut self) {
         self.stage = SetupStage::Joined;
+        self.release_rules();
         self.count_by_zone();
         let pool = &self.context.pool;
         pool.source_limiter().enter();

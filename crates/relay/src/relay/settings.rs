@@ -43,8 +43,8 @@ pub enum WithoutBroker {
 /// `listeners.mqtt`
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MqttRules {
-    /// `deny`
-    pub deny: DenyRules,
+    /// `deny`. Its lists may be long, and each worker and rule has a copy of these settings.
+    pub deny: Arc<DenyRules>,
     /// `rewrite`
     pub rewrite: Rewrite,
     /// `limits`: for the packets after the CONNECT; `None`: packets are not inspected.
@@ -55,7 +55,7 @@ impl MqttRules {
     /// Whether any client is denied, changed or limited.
     pub fn has_any(&self) -> bool {
         let none = DenyRules { clamps: self.deny.clamps, ..DenyRules::default() };
-        self.deny != none || !self.rewrite.is_empty() || self.limits.is_some()
+        *self.deny != none || !self.rewrite.is_empty() || self.limits.is_some()
     }
 }
 
