@@ -300,3 +300,11 @@ fn too_few_descriptors_for_the_workers_are_named_with_what_to_change() {
     assert_eq!(code, Some(1), "{stderr}");
     assert!(stderr.contains("128 open files") && stderr.contains("instance.workers"), "{stderr}");
 }
+
+#[tokio::test]
+async fn the_process_takes_no_huge_pages_whatever_the_host_is_set_to() {
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
+    let process = Process::start(broker.addr(), 1024);
+    process.wait_serving().await;
+    assert_ne!(process.running.status_field("THP_enabled").as_deref(), Some("1"));
+}
