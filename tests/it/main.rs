@@ -60,6 +60,7 @@ mod storm;
 mod structure;
 mod support_smoke;
 mod takeover;
+mod tls_keys;
 mod tls_terminator;
 mod tokens;
 mod top;

@@ -73,6 +73,15 @@ impl Rig {
         })
     }
 
+    /// With TLS keys that encrypt only 20 kB each.
+    pub(crate) fn start_with_small_key_limit(endpoints: &[SocketAddr], pool: &str) -> Self {
+        Self::start_text(2, endpoints, "", pool, "", |config| {
+            for listener in &mut config.listeners {
+                listener.relay.tls_key_bytes_max = 20_000;
+            }
+        })
+    }
+
     fn start_text(
         workers: usize,
         endpoints: &[SocketAddr],

@@ -4,7 +4,7 @@ use crate::support::certs::{Authority, Identity};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{HandshakeKind, RootCertStore, ServerConfig, crypto};
+use rustls::{HandshakeKind, RootCertStore, ServerConfig, SupportedProtocolVersion, crypto};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -26,6 +26,16 @@ impl TlsTerminator {
         own: &Identity,
         clients: Option<&Authority>,
     ) -> Self {
+        Self::start_with_versions(broker, own, clients, rustls::DEFAULT_VERSIONS).await
+    }
+
+    /// Like [`Self::start`], with only these versions of TLS.
+    pub(crate) async fn start_with_versions(
+        broker: SocketAddr,
+        own: &Identity,
+        clients: Option<&Authority>,
+        versions: &[&'static SupportedProtocolVersion],
+    ) -> Self {
         let provider = Arc::new(crypto::aws_lc_rs::default_provider());
         let verifier = match clients {
             None => WebPkiClientVerifier::no_client_auth(),
@@ -41,7 +51,7 @@ impl TlsTerminator {
         let cert = CertificateDer::from_pem_slice(own.cert_pem.as_bytes()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(own.key_pem.as_bytes()).unwrap();
         let config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(versions)
             .unwrap()
             .with_client_cert_verifier(verifier)
             .with_single_cert(vec![cert], key)

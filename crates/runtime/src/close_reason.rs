@@ -68,6 +68,10 @@ pub enum CloseReason {
     #[strum(message = "moved to a broker with fewer clients")]
     #[strum(props(remedy = "nothing; the client reconnects to another broker"))]
     Levelled,
+    /// A key of TLS 1.2, towards the client or the broker, has encrypted as much as is safe.
+    #[strum(message = "its TLS 1.2 key was used up")]
+    #[strum(props(remedy = "nothing; the client reconnects. TLS 1.3 changes its key instead."))]
+    TlsKeyLimit,
     /// The instance exited before its graceful shutdown was complete.
     #[strum(message = "its instance ended")]
     #[strum(props(remedy = "Raise `drain.timeout` or `drain.rate`."))]
@@ -222,7 +226,9 @@ impl CloseReason {
             | Self::SlowConsumer
             | Self::EndpointDown
             | Self::Shutdown => Outcome::Served,
-            Self::Drained | Self::Kicked | Self::Emptied | Self::Levelled => Outcome::Planned,
+            Self::Drained | Self::Kicked | Self::Emptied | Self::Levelled | Self::TlsKeyLimit => {
+                Outcome::Planned
+            }
             Self::Internal | Self::ClientGone | Self::HealthCheck | Self::PrefaceTimeout => {
                 Outcome::NotServed
             }

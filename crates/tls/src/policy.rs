@@ -8,6 +8,7 @@ use rustls::{CipherSuite, NamedGroup, SignatureAlgorithm, SupportedProtocolVersi
 use std::sync::{Arc, LazyLock};
 use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::info::openssl_name;
+use tidegate_wire::tls::key_usage::without_record_limit;
 use tidegate_wire::tls::server_configs::choose_group;
 
 #[derive(Clone, Debug)]
@@ -76,7 +77,7 @@ impl TlsPolicy {
 
 /// rustls' suites, with SHA-256 first. Otherwise the order is that of rustls, AES before `ChaCha20`.
 fn provider() -> CryptoProvider {
-    let mut provider = aws_lc_rs::default_provider();
+    let mut provider = without_record_limit(aws_lc_rs::default_provider());
     let name = |suite: &rustls::SupportedCipherSuite| format!("{:?}", suite.suite());
     provider.cipher_suites.sort_by_key(|suite| name(suite).ends_with("SHA384"));
     provider.kx_groups.push(SECP521R1);
@@ -138,6 +139,19 @@ mod tests {
         };
         assert_eq!(first(&TLS13), "TLS13_AES_128_GCM_SHA256");
         assert!(first(&TLS12).ends_with("AES_128_GCM_SHA256"));
+    }
+
+    #[test]
+    fn rustls_counts_no_records_towards_clients_or_brokers() {
+        for suite in
+            [provider(), crate::upstream::provider()].iter().flat_map(|one| &one.cipher_suites)
+        {
+            let common = match suite {
+                rustls::SupportedCipherSuite::Tls12(suite) => &suite.common,
+                rustls::SupportedCipherSuite::Tls13(suite) => &suite.common,
+            };
+            assert_eq!(common.confidentiality_limit, u64::MAX, "{suite:?}");
+        }
     }
 
     #[test]

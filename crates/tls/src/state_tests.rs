@@ -6,7 +6,7 @@ use crate::testing::{Ca, MemoryFolder, pair, settings};
 use rustls::crypto::aws_lc_rs;
 use rustls::version::{TLS12, TLS13};
 use rustls::{AlertDescription, ClientConfig, SupportedProtocolVersion};
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 use tidegate_wire::buffers::ReadBuffers;
 use tidegate_wire::tls::state::*;
@@ -202,5 +202,30 @@ fn the_maximum_fragment_length_of_a_client_is_respected() {
             assert!(records >= 10_000 / usize::from(bytes_max));
             peers.client_receive(&sealed[..end]).unwrap();
         }
+    }
+}
+
+#[test]
+fn a_key_at_its_limit_is_updated_in_tls_1_3_and_ends_the_connection_in_tls_1_2() {
+    for (version, expected_updates) in [(&TLS13, 4), (&TLS12, 0)] {
+        let mut peers = established(version);
+        // Ten messages of 100 bytes reach it.
+        peers.server.set_key_limit(1300);
+        let mut updates = 0;
+        for number in 0..50 {
+            let mut sealed = Vec::new();
+            let end = peers.server.seal(&[number; 100], &mut sealed, 0).unwrap();
+            peers.client_receive(&sealed[..end]).unwrap();
+            let mut received = [0; 100];
+            peers.client.reader().read_exact(&mut received).unwrap();
+            assert_eq!(received, [number; 100]);
+            // A `KeyUpdate` is a second record, and the client answers it before its next data.
+            updates += usize::from(end > 129);
+            peers.client.writer().write_all(b"ack").unwrap();
+            let answer = sent_by(&mut peers.client);
+            assert_eq!(peers.server_receive(&answer).0.unwrap().plain, 3);
+            assert_eq!(peers.server.must_close(), version == &TLS12 && number >= 10, "{number}");
+        }
+        assert_eq!(updates, expected_updates);
     }
 }

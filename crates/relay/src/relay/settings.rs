@@ -6,6 +6,7 @@ use std::time::Duration;
 use tidegate_wire::mqtt::guard::PacketLimits;
 use tidegate_wire::mqtt::{DenyRules, Rewrite};
 use tidegate_wire::network::Network;
+use tidegate_wire::tls::key_usage::KEY_BYTES_MAX;
 use tidegate_wire::websocket::UpgradeRules;
 
 /// `log.access`: which connections are logged.
@@ -101,6 +102,8 @@ pub struct Settings {
     pub tcp_keepalive: Duration,
     /// The operator has set `tcp_keepalive`, so unanswered probes also close a client within its keep-alive.
     pub is_tcp_keepalive_set: bool,
+    /// How much one TLS key encrypts, towards client and broker. Only tests change it.
+    pub tls_key_bytes_max: u64,
 }
 
 impl Settings {
@@ -152,6 +155,7 @@ impl Default for Settings {
             socket_buffer: 256 * 1024,
             tcp_keepalive: Duration::from_secs(60),
             is_tcp_keepalive_set: false,
+            tls_key_bytes_max: KEY_BYTES_MAX,
         }
     }
 }

@@ -14,6 +14,7 @@ use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::task::{Poll, ready};
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::faults::{self, SystemCall};
 use tidegate_runtime::{local_addresses, local_ports};
 
@@ -28,6 +29,12 @@ impl Socket {
     /// The client's socket, which must be non-blocking.
     pub(crate) fn accepted(socket: TcpStream, connection: Arc<Connection>) -> io::Result<Self> {
         Self::watched(socket, connection, Side::Client, true)
+    }
+
+    /// Orders the connection that owns this socket to close, unless it has such an order.
+    #[cold]
+    pub(crate) fn order_close(&self, reason: CloseReason) {
+        self.connection.order_close(reason);
     }
 
     /// Connects to a broker. An earlier broker socket of this connection must be closed or no longer used for reading and writing.

@@ -22,6 +22,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use tidegate_wire::tls::key_usage::without_record_limit;
 use tidegate_wire::tls::state::{TlsError, TlsState};
 use webpki::anchor_from_trusted_cert;
 
@@ -156,10 +157,10 @@ impl KeyShareSelector for OneKeyShare {
 }
 
 /// The cheapest groups come first.
-fn provider() -> CryptoProvider {
+pub(crate) fn provider() -> CryptoProvider {
     use aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
     let kx_groups = vec![X25519, SECP256R1, SECP384R1, X25519MLKEM768];
-    CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() }
+    without_record_limit(CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() })
 }
 
 impl LoadedFiles {

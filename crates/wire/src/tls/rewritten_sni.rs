@@ -7,6 +7,7 @@
 //! or verifies a signature over it, the original bytes are restored, so both sides compute the same handshake hash. No other byte is
 //! changed. Resumed sessions are still bound to the same name: none.
 
+use super::key_usage::leak_changed;
 use crate::client_hello::{ClientHello, DecodedHello, HelloReader};
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -16,7 +17,7 @@ use rustls::pki_types::{CertificateDer, DnsName, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CipherSuiteCommon, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
-    SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite,
+    SupportedCipherSuite,
 };
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -170,30 +171,10 @@ static SUITES: LazyLock<Mutex<HashMap<String, SupportedCipherSuite>>> =
     LazyLock::new(Mutex::default);
 
 fn wrapped(suite: SupportedCipherSuite) -> SupportedCipherSuite {
-    let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
-        suite: common.suite,
+    leak_changed(suite, |common| CipherSuiteCommon {
         hash_provider: Box::leak(Box::new(RestoringHash(common.hash_provider))),
-        confidentiality_limit: common.confidentiality_limit,
-    };
-    match suite {
-        SupportedCipherSuite::Tls12(suite) => {
-            SupportedCipherSuite::Tls12(Box::leak(Box::new(Tls12CipherSuite {
-                common: common(&suite.common),
-                prf_provider: suite.prf_provider,
-                kx: suite.kx,
-                sign: suite.sign,
-                aead_alg: suite.aead_alg,
-            })))
-        }
-        SupportedCipherSuite::Tls13(suite) => {
-            SupportedCipherSuite::Tls13(Box::leak(Box::new(Tls13CipherSuite {
-                common: common(&suite.common),
-                hkdf_provider: suite.hkdf_provider,
-                aead_alg: suite.aead_alg,
-                quic: suite.quic,
-            })))
-        }
-    }
+        ..*common
+    })
 }
 
 struct RestoringHash(&'static dyn Hash);

@@ -8,6 +8,7 @@
 
 use super::first_flight::record_per_message;
 use super::info::TlsFacts;
+use super::key_usage::{KeyLimitAction, KeyUsage};
 use super::rewritten_sni;
 use super::rewritten_sni::{RewrittenHello, RewrittenSni};
 use crate::buffers::{ReadBuffers, ensure_slice};
@@ -52,6 +53,9 @@ pub struct TlsState {
     rewritten: Option<Box<RewrittenHello>>,
     peer_closed: bool,
     sent: SendState,
+    key_usage: KeyUsage,
+    /// The key has reached its limit, and cannot be replaced.
+    must_close: bool,
     /// The error of the last read, if application bytes came before it.
     failure: Option<Box<TlsError>>,
 }
@@ -135,6 +139,8 @@ impl TlsState {
             rewritten: rewrite.map(|rewrite| Box::new(RewrittenHello::new(rewrite))),
             peer_closed: false,
             sent: SendState::Nothing,
+            key_usage: KeyUsage::default(),
+            must_close: false,
             failure: None,
         })
     }
@@ -151,6 +157,8 @@ impl TlsState {
             rewritten: None,
             peer_closed: false,
             sent: SendState::Nothing,
+            key_usage: KeyUsage::default(),
+            must_close: false,
             failure: None,
         })
     }
@@ -307,19 +315,30 @@ impl TlsState {
         if self.sent == SendState::Alert {
             return Err(failed(&"nothing can be sent behind an alert"));
         }
+        let mut updates_key =
+            self.key_usage.is_at_limit() && !data.is_empty() && self.renew_key()?;
         on_either!(&mut self.rustls, rustls => while !data.is_empty() {
             let status = rustls.process_tls_records(&mut self.unread.0);
             let discard = status.discard;
             match status.state? {
+                ConnectionState::WriteTraffic(traffic) if updates_key => {
+                    updates_key = false;
+                    if let Err(error) = traffic.refresh_traffic_keys() {
+                        self.sent = SendState::Alert;
+                        return Err(error.into());
+                    }
+                }
                 ConnectionState::WriteTraffic(mut traffic) => {
                     let likely = data.len() + data.len() / 64 + 512;
-                    end += match traffic.encrypt(data, ensure_slice(sealed, end, likely)) {
+                    let written = match traffic.encrypt(data, ensure_slice(sealed, end, likely)) {
                         Err(EncryptError::InsufficientSize(InsufficientSizeError {
                             required_size,
                         })) => traffic.encrypt(data, ensure_slice(sealed, end, required_size)),
                         other => other,
                     }
                     .map_err(|error| failed(&error))?;
+                    self.key_usage.record(data.len(), written);
+                    end += written;
                     data = &[];
                 }
                 ConnectionState::EncodeTlsData(mut record) => {
@@ -332,6 +351,33 @@ impl TlsState {
             self.unread.0.drain(..discard);
         });
         Ok(end)
+    }
+
+    /// Handles a key at its limit. Returns whether a `KeyUpdate` has to be sent.
+    #[cold]
+    fn renew_key(&mut self) -> Result<bool, TlsError> {
+        let suite = self.common().negotiated_cipher_suite().map(|suite| suite.suite());
+        let is_tls13 = self.is_tls13();
+        match self.key_usage.renew(suite, is_tls13) {
+            KeyLimitAction::None => Ok(false),
+            KeyLimitAction::Update => Ok(true),
+            KeyLimitAction::Close => {
+                self.must_close = true;
+                Ok(false)
+            }
+            KeyLimitAction::Refuse => Err(failed(&"the key has encrypted too much")),
+        }
+    }
+
+    /// Whether the connection has to be closed, because TLS 1.2 cannot replace its used-up key.
+    /// [`TlsState::seal`] still works for long enough to do that in order.
+    pub const fn must_close(&self) -> bool {
+        self.must_close
+    }
+
+    /// Sets how much one key encrypts. The default is [`super::key_usage::KEY_BYTES_MAX`].
+    pub const fn set_key_limit(&mut self, bytes_max: u64) {
+        self.key_usage.bytes_max = bytes_max;
     }
 
     /// Appends queued messages and then `close_notify` (RFC 8446 §6.1), once. Before the handshake is complete there is no `close_notify`.

@@ -123,9 +123,10 @@ impl Framing {
     /// Chooses the close code for a reason.
     pub(crate) const fn set_close_reason(&mut self, reason: CloseReason) {
         self.code = match reason {
-            CloseReason::Drained | CloseReason::Emptied | CloseReason::Levelled => {
-                CloseCode::RESTART
-            }
+            CloseReason::Drained
+            | CloseReason::Emptied
+            | CloseReason::Levelled
+            | CloseReason::TlsKeyLimit => CloseCode::RESTART,
             CloseReason::EndpointError => CloseCode::INTERNAL,
             CloseReason::NotMqtt | CloseReason::TlsOnPlainPort | CloseReason::MalformedConnect => {
                 CloseCode::PROTOCOL_ERROR

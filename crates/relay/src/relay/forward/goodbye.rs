@@ -173,9 +173,10 @@ const fn reason_code(reason: CloseReason) -> Option<u8> {
     const ADMINISTRATIVE_ACTION: u8 = 0x98;
     const USE_ANOTHER_SERVER: u8 = 0x9c;
     match reason {
-        CloseReason::Drained | CloseReason::Emptied | CloseReason::Levelled => {
-            Some(SERVER_SHUTTING_DOWN)
-        }
+        CloseReason::Drained
+        | CloseReason::Emptied
+        | CloseReason::Levelled
+        | CloseReason::TlsKeyLimit => Some(SERVER_SHUTTING_DOWN),
         CloseReason::Kicked => Some(ADMINISTRATIVE_ACTION),
         CloseReason::EndpointDown => Some(USE_ANOTHER_SERVER),
         CloseReason::IdleTimeout => Some(KEEP_ALIVE_TIMEOUT),

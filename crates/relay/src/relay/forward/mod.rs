@@ -96,7 +96,9 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn new(joined: JoinedStreams, guard: ConnectionGuard) -> Self {
+    pub(super) fn new(mut joined: JoinedStreams, guard: ConnectionGuard) -> Self {
+        joined.client.set_key_limit(guard.context.settings.tls_key_bytes_max);
+        joined.broker.set_key_limit(guard.context.settings.tls_key_bytes_max);
         guard.watch(&joined.idle);
         let ws = guard.context.settings.ws.as_ref();
         if let Some(interval) = ws.and_then(|ws| ws.ping_interval) {

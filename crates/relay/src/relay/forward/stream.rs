@@ -80,6 +80,13 @@ impl Stream {
         self.transport.layers().tls = Some(tls);
     }
 
+    /// Sets how much one key encrypts, if the stream has TLS.
+    pub(crate) fn set_key_limit(&mut self, bytes_max: u64) {
+        if let Some(tls) = self.transport.tls() {
+            tls.set_key_limit(bytes_max);
+        }
+    }
+
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
@@ -268,6 +275,9 @@ impl Stream {
             Some(tls) => {
                 let kept = out.take_unsent(sealed);
                 let end = tls.seal(data, sealed, kept)?;
+                if tls.must_close() {
+                    socket.order_close(CloseReason::TlsKeyLimit);
+                }
                 out.poll_send(socket, &sealed[..end])
             }
         }
