@@ -13,7 +13,8 @@ const LAST: u32 = 26;
 
 const BUCKETS: usize = ((LAST - FIRST) * PARTS + 2) as usize;
 
-/// Counts of answers by duration. They only increase.
+/// Counts of answers by duration. They wrap around, which 140 answers a second do within a year,
+/// so only the difference between two of them means something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnswerTimes([u32; BUCKETS]);
 
@@ -27,7 +28,7 @@ impl AnswerTimes {
     /// Counts an answer.
     pub fn record(&mut self, took: Duration) {
         let count = &mut self.0[bucket(took)];
-        *count = count.saturating_add(1);
+        *count = count.wrapping_add(1);
     }
 
     /// The answers that `earlier` does not have yet.
@@ -35,8 +36,11 @@ impl AnswerTimes {
     pub fn since(&self, earlier: &Self) -> Self {
         let mut new = *self;
         for (count, before) in new.0.iter_mut().zip(&earlier.0) {
-            // A broker that was dropped and found again starts at zero.
-            *count = count.checked_sub(*before).unwrap_or(*count);
+            let added = count.wrapping_sub(*before);
+            // Otherwise the broker was dropped and found again, and has started at zero.
+            if added <= u32::MAX / 2 {
+                *count = added;
+            }
         }
         new
     }
@@ -120,5 +124,19 @@ mod tests {
         assert_eq!((millis(0.5), millis(0.98)), (2, 2));
         assert!((900..1130).contains(&millis(0.99)), "{}", millis(0.99));
         assert_eq!(millis(1.0), millis(0.99));
+    }
+
+    #[test]
+    fn answers_are_counted_across_the_wrap_and_after_a_restart() {
+        let took = Duration::from_millis(2);
+        let mut earlier = AnswerTimes::default();
+        earlier.0[bucket(took)] = u32::MAX - 1;
+        let mut times = earlier;
+        (0..5).for_each(|_| times.record(took));
+        assert_eq!(times.since(&earlier).count(), 5);
+
+        let mut restarted = AnswerTimes::default();
+        restarted.record(took);
+        assert_eq!(restarted.since(&times).count(), 1);
     }
 }
