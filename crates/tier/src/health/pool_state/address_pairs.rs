@@ -4,10 +4,12 @@
 //! would be scattered, and clients of other brokers would move to it. So one address stands for
 //! the name, and the other one gets no clients.
 //!
-//! A name with three addresses, or the only name of a pool, is taken for a list of brokers.
+//! A name is taken for a list of brokers if it begins with two addresses, has three, or gains a
+//! second one while no other broker has its priority. It remains a list for as long as it is
+//! listed: otherwise a broker that returns from a restart would never get clients again.
 
 use crate::endpoint::{BrokerName, EndpointId, Target};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A name and an address family, with `true` for IPv4.
 type NameInFamily = (BrokerName, bool);
@@ -25,6 +27,8 @@ pub(super) struct BrokerAddressPair {
 pub(super) struct AddressPairs {
     /// The addresses of each name that is one broker, the older one first.
     brokers: BTreeMap<NameInFamily, Vec<EndpointId>>,
+    /// The names that are lists of brokers, even while they have only one address.
+    lists: BTreeSet<NameInFamily>,
 }
 
 impl AddressPairs {
@@ -36,10 +40,11 @@ impl AddressPairs {
             let name = BrokerName::new(&target.name, addr.port());
             listed.entry((name, addr.is_ipv4())).or_default().push(target.id);
         }
-        let has_other_brokers = targets.len() > 2;
+        let names: Vec<_> = listed.keys().copied().collect();
+        listed.retain(|name, _| !self.lists.contains(name));
         listed.retain(|name, addresses| match (addresses.as_slice(), self.brokers.get(name)) {
             ([_], _) => true,
-            (&[one, other], Some(before)) if has_other_brokers => {
+            (&[one, other], Some(before)) if has_other_brokers(targets, [one, other]) => {
                 let kept = before.iter().copied().find(|id| addresses.contains(id));
                 let first = kept.unwrap_or_else(|| one.min(other));
                 *addresses = vec![first, if first == one { other } else { one }];
@@ -47,6 +52,7 @@ impl AddressPairs {
             }
             _ => false,
         });
+        self.lists = names.into_iter().filter(|name| !listed.contains_key(name)).collect();
         self.brokers = listed;
     }
 
@@ -57,4 +63,12 @@ impl AddressPairs {
             _ => None,
         })
     }
+}
+
+/// Whether a further target has the priority of these two. A backup does not share their clients.
+fn has_other_brokers(targets: &[Target], pair: [EndpointId; 2]) -> bool {
+    let mut own = targets.iter().filter(|target| pair.contains(&target.id));
+    own.any(|own| {
+        targets.iter().any(|other| other.priority == own.priority && !pair.contains(&other.id))
+    })
 }

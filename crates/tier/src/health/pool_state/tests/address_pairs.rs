@@ -73,3 +73,29 @@ fn without_strict_affinity_each_address_is_a_broker() {
     answer(&mut fixture, &[("b", 1), ("a", 5), ("a", 6)]);
     assert_eq!(fixture.eligibilities(), [Eligibility::Open; 3]);
 }
+
+#[test]
+fn a_list_of_brokers_stays_one_through_a_restart_until_its_name_is_removed() {
+    let mut fixture = sticky_pool();
+    answer(&mut fixture, &[("b", 1)]);
+    answer(&mut fixture, &[("b", 1), ("a", 5), ("a", 6)]);
+    answer(&mut fixture, &[("b", 1), ("a", 5)]);
+    answer(&mut fixture, &[("b", 1), ("a", 5), ("a", 7)]);
+    assert_eq!(in_use(&fixture), [(id(5), false), (id(7), false)]);
+
+    answer(&mut fixture, &[("b", 1)]);
+    for (old, new) in [(5, 6), (6, 7)] {
+        answer(&mut fixture, &[("b", 1), ("a", old)]);
+        answer(&mut fixture, &[("b", 1), ("a", old), ("a", new)]);
+        assert_eq!(in_use(&fixture), [(id(old), true)], "each replacement is one broker");
+    }
+}
+
+#[test]
+fn a_backup_does_not_make_the_only_main_name_one_broker() {
+    let mut fixture = sticky_pool();
+    let backup = Target { priority: 1, ..Target::plain(id(1)) };
+    let main = [5, 6].map(|last| Target { name: "a".into(), ..Target::plain(id(last)) });
+    fixture.apply(PoolEvent::Resolved([backup].into_iter().chain(main).collect()));
+    assert!(fixture.state.snapshot().listed().all(|view| !view.is_spare_address));
+}
