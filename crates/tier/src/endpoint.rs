@@ -77,18 +77,37 @@ impl BrokerName {
     }
 }
 
-/// Gives each address to the names that DNS has confirmed last. A name keeps its addresses when its
+/// What DNS has answered about one address of a name. `T` is a time: later is greater.
+#[derive(Clone, Copy, Debug)]
+pub struct AddressClaim<T> {
+    /// The name's last successful look-up.
+    pub confirmed: T,
+    /// When the name gained the address.
+    pub gained: T,
+    /// DNS has answered NXDOMAIN or NODATA for the name since it was confirmed.
+    pub is_name_gone: bool,
+}
+
+/// Removes the addresses that have passed to another name. A name keeps its addresses when its
 /// look-ups fail, and another broker may get one of them meanwhile, as is usual with Docker.
 ///
-/// Each target comes with the time of its answer, in any unit in which later is greater.
-pub fn without_outdated<T: Ord + Copy>(found: Vec<(T, Target)>) -> Vec<Target> {
+/// A name that is gone loses an address to any name that was confirmed later. After other failures
+/// it only loses to a name that has gained the address since. Two names may share an address for
+/// good, and one timeout must not give that broker the other name's settings.
+pub fn without_outdated<T: Ord + Copy>(mut found: Vec<(AddressClaim<T>, Target)>) -> Vec<Target> {
     let mut latest = BTreeMap::new();
-    for (answered, target) in &found {
-        let known = latest.entry(target.id).or_insert(*answered);
-        *known = (*known).max(*answered);
+    for (claim, target) in &mut found {
+        // A look-up that fails in part can still bring a new address.
+        claim.confirmed = claim.confirmed.max(claim.gained);
+        let known = latest.entry(target.id).or_insert(*claim);
+        known.confirmed = known.confirmed.max(claim.confirmed);
+        known.gained = known.gained.max(claim.gained);
     }
-    let kept = found.into_iter().filter(|(answered, target)| latest[&target.id] == *answered);
-    kept.map(|(_, target)| target).collect()
+    found.retain(|(claim, target)| {
+        let latest = latest[&target.id];
+        claim.confirmed >= if claim.is_name_gone { latest.confirmed } else { latest.gained }
+    });
+    found.into_iter().map(|(_, target)| target).collect()
 }
 
 impl Target {
@@ -113,8 +132,9 @@ mod tests {
     #[test]
     fn an_address_belongs_to_the_names_with_the_latest_answer() {
         let found = [(1, "a", 1), (1, "a", 2), (7, "b", 1), (7, "c", 1)];
-        let found = found.map(|(answered, name, last)| {
-            (answered, Target { name: name.into(), ..Target::plain(endpoint(last)) })
+        let found = found.map(|(confirmed, name, last)| {
+            let claim = AddressClaim { confirmed, gained: 0, is_name_gone: true };
+            (claim, Target { name: name.into(), ..Target::plain(endpoint(last)) })
         });
         let kept = without_outdated(found.to_vec());
         let kept: Vec<_> = kept.iter().map(|target| (target.name.as_str(), target.id)).collect();

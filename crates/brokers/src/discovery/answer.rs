@@ -14,7 +14,7 @@ use crate::discovery::published::ENDPOINTS_MAX;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tidegate_tier::endpoint::{EndpointId, Target, without_outdated};
+use tidegate_tier::endpoint::{AddressClaim, EndpointId, Target, without_outdated};
 
 /// Why a query returned no records, the least severe reason first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -99,6 +99,12 @@ impl MergeOutcome {
         self.miss = self.miss.max(Some(miss));
     }
 
+    /// Whether the name is gone after this look-up: DNS has answered NXDOMAIN or NODATA, and no
+    /// records since. `was_gone`: the result after the look-up before.
+    pub const fn is_name_gone(self, was_gone: bool) -> bool {
+        self.ttl.is_none() && (was_gone || matches!(self.miss, Some(Miss::NxDomain | Miss::NoData)))
+    }
+
     /// Combines two results: the shortest TTL, the worst miss.
     #[must_use]
     pub fn and(mut self, other: Self) -> Self {
@@ -169,6 +175,10 @@ struct HostMemory {
     addresses: AddressMemory,
     /// The last round in which DNS confirmed them.
     answered_in: u64,
+    /// The round in which the host gained each of them.
+    gained_in: BTreeMap<IpAddr, u64>,
+    /// See [`MergeOutcome::is_name_gone`].
+    is_gone: bool,
 }
 
 impl ServiceMemory {
@@ -228,6 +238,11 @@ impl ServiceMemory {
         if merge.miss.is_none() {
             memory.answered_in = self.round;
         }
+        memory.is_gone = merge.is_name_gone(memory.is_gone);
+        let before = std::mem::take(&mut memory.gained_in);
+        for ip in memory.addresses.addrs() {
+            memory.gained_in.insert(ip, before.get(&ip).copied().unwrap_or(self.round));
+        }
         merge
     }
 
@@ -243,7 +258,12 @@ impl ServiceMemory {
                     name: record.host.clone(),
                     ..Target::plain(EndpointId(SocketAddr::new(ip, record.port)))
                 };
-                targets.push((host.answered_in, target));
+                let claim = AddressClaim {
+                    confirmed: host.answered_in,
+                    gained: host.gained_in[&ip],
+                    is_name_gone: host.is_gone,
+                };
+                targets.push((claim, target));
             }
         }
         without_outdated(targets)
@@ -400,6 +420,28 @@ mod tests {
             memory.merge_host("b", [answer_for_b, None]);
             let names: Vec<_> = memory.targets().into_iter().map(|target| target.name).collect();
             assert_eq!(names, ["b"]);
+        }
+    }
+
+    #[test]
+    fn an_srv_host_whose_look_up_fails_loses_only_an_address_that_another_has_gained_since() {
+        for (first_of_b, misses, expected) in [
+            (V4, [Miss::Timeout, Miss::ServFail], &["a", "b"][..]),
+            (V4, [Miss::NoData, Miss::Timeout], &["b"]),
+            ("10.0.0.2", [Miss::Timeout, Miss::ServFail], &["b"]),
+        ] {
+            let mut memory = ServiceMemory::default();
+            let both = || records(vec![record("a", 1883, 0, 0), record("b", 1883, 0, 0)]);
+            memory.merge_records(both());
+            memory.merge_host("a", [found(&[V4]), None]);
+            memory.merge_host("b", [found(&[first_of_b]), None]);
+            for miss in misses {
+                memory.merge_records(both());
+                memory.merge_host("a", [Some(Err(miss)), None]);
+                memory.merge_host("b", [found(&[V4]), None]);
+                let names: Vec<_> = memory.targets().into_iter().map(|one| one.name).collect();
+                assert_eq!(names, expected, "{first_of_b}, {miss:?}");
+            }
         }
     }
 }

@@ -94,7 +94,7 @@ impl LookupTask {
                 self.status.send_modify(|status| status.answers = BTreeMap::from([answer]));
             }
             // Before the event, so that its receiver sees the matching status.
-            self.report(merge.miss, error);
+            self.report(merge, error);
             if let Some(change) = change {
                 self.log_change(&change);
                 // When the queue is full this waits: the pool needs the event more than the next look-up.
@@ -199,7 +199,8 @@ impl LookupTask {
         }
     }
 
-    fn report(&self, miss: Option<Miss>, error: Option<LookupError>) {
+    fn report(&self, merge: MergeOutcome, error: Option<LookupError>) {
+        let miss = merge.miss;
         let now = Instant::now();
         let error = error.filter(|_| miss.is_some());
         let known = self.via.get(self.name()).map(String::as_str);
@@ -222,6 +223,7 @@ impl LookupTask {
             } else {
                 status.stale_since = status.stale_since.or(Some(now));
             }
+            status.is_name_gone = merge.is_name_gone(status.is_name_gone);
             status.last_error.clone_from(&error);
             status.endpoints = self.published.len();
         });

@@ -7,9 +7,10 @@ use super::resolver::Resolver;
 use super::settings::{FixedEndpoint, NamedSource};
 use super::status::Status;
 use crate::discovery::published::{ENDPOINTS_MAX, PublishedEndpoints};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_tier::endpoint::{Target, without_outdated};
+use tidegate_tier::endpoint::{AddressClaim, EndpointId, Target, without_outdated};
 use tidegate_tier::event::PoolEvent;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
@@ -36,22 +37,41 @@ struct NameState {
     name: NamedSource,
     /// `None` before the first answer.
     answer: Option<Arc<Vec<Target>>>,
+    /// When the name gained each address that its first answer did not have.
+    gained_at: BTreeMap<EndpointId, Instant>,
     status: Status,
 }
 
-/// How recent the answer of a name is. The greater one wins an address that two names have.
+/// How recent the answer of a name is. Later is greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Freshness {
     /// The last look-up has failed. `None`: the answer is from before a reload.
     Remembered(Option<Instant>),
+    /// No look-up has failed since the last answer or the reload.
     Current,
 }
 
 impl NameState {
-    const fn freshness(&self) -> Freshness {
-        match self.status {
-            Status { last_success: Some(_), stale_since: None, .. } => Freshness::Current,
-            Status { last_success, .. } => Freshness::Remembered(last_success),
+    fn set_answer(&mut self, targets: Vec<Target>) {
+        if let Some(before) = &self.answer {
+            let before: BTreeSet<_> = before.iter().map(|target| target.id).collect();
+            self.gained_at.retain(|id, _| before.contains(id));
+            for target in targets.iter().filter(|target| !before.contains(&target.id)) {
+                self.gained_at.insert(target.id, Instant::now());
+            }
+        }
+        self.answer = Some(Arc::new(targets));
+    }
+
+    fn claim(&self, id: EndpointId) -> AddressClaim<Freshness> {
+        let confirmed = match self.status.stale_since {
+            None => Freshness::Current,
+            Some(_) => Freshness::Remembered(self.status.last_success),
+        };
+        AddressClaim {
+            confirmed,
+            gained: Freshness::Remembered(self.gained_at.get(&id).copied()),
+            is_name_gone: self.status.is_name_gone,
         }
     }
 }
@@ -71,6 +91,7 @@ pub(super) async fn run(
     let one_name = |name: &NamedSource| NameState {
         name: name.clone(),
         answer: before.get(&name.source.to_string()).cloned(),
+        gained_at: BTreeMap::new(),
         status: Status::default(),
     };
     let aggregator = Arc::new(Mutex::new(Aggregator {
@@ -118,7 +139,7 @@ async fn follow(
         if let Some(one) = aggregator.names.get_mut(index) {
             one.status = status;
             if let Some(PoolEvent::Resolved(targets)) = answer {
-                one.answer = Some(Arc::new(targets));
+                one.set_answer(targets);
             }
         }
         aggregator.publish().await;
@@ -137,7 +158,7 @@ impl Aggregator {
                 // A fixed endpoint keeps its own settings when a name resolves to the same address.
                 let found = found.filter(|found| self.fixed.iter().all(|own| own.id != found.id));
                 named.extend(
-                    found.map(|target| (one.freshness(), one.name.apply_to(target.clone()))),
+                    found.map(|target| (one.claim(target.id), one.name.apply_to(target.clone()))),
                 );
             }
             let mut all = self.fixed.clone();
@@ -176,6 +197,7 @@ impl Aggregator {
             }),
             last_error: (!errors.is_empty()).then(|| errors.join("; ")),
             endpoints: self.published.len(),
+            is_name_gone: false,
             answers: self
                 .names
                 .iter()
@@ -206,6 +228,7 @@ mod tests {
                 is_endpoint: true,
             },
             answer: None,
+            gained_at: BTreeMap::new(),
             status: Status::default(),
         };
         let (events, received) = mpsc::channel(8);
@@ -261,8 +284,28 @@ mod tests {
             one.status.last_success = Some(Instant::now());
         }
         aggregator.names[0].status.stale_since = Some(Instant::now());
+        aggregator.names[0].status.is_name_gone = true;
         aggregator.publish().await;
         let Ok(PoolEvent::Resolved(targets)) = events.try_recv() else { panic!("no list") };
         assert_eq!(targets[0].domain, "b.test");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_name_whose_look_up_fails_loses_only_an_address_that_another_has_gained_since() {
+        for (is_asked, first_of_b, expected) in
+            [(true, 1, "a.test"), (true, 2, "b.test"), (false, 1, "a.test")]
+        {
+            let (mut aggregator, mut events) = aggregator();
+            aggregator.names[0].set_answer(vec![target(1)]);
+            aggregator.names[0].status.last_success = is_asked.then(Instant::now);
+            tokio::time::advance(Duration::from_secs(1)).await;
+            aggregator.names[1].set_answer(vec![target(first_of_b)]);
+            aggregator.names[1].set_answer(vec![target(1)]);
+            aggregator.names[1].status.last_success = Some(Instant::now());
+            aggregator.names[0].status.stale_since = is_asked.then(Instant::now);
+            aggregator.publish().await;
+            let Ok(PoolEvent::Resolved(targets)) = events.try_recv() else { panic!("no list") };
+            assert_eq!(targets[0].domain, expected, "{is_asked}, {first_of_b}");
+        }
     }
 }

@@ -24,6 +24,8 @@ pub struct Status {
     pub last_error: Option<String>,
     /// Number of endpoints sent to the pool.
     pub endpoints: usize,
+    /// DNS has answered NXDOMAIN or NODATA, and no records since. Only set for a single name.
+    pub(super) is_name_gone: bool,
     /// The last answer of each name, for discovery after a reload.
     pub(super) answers: BTreeMap<String, Arc<Vec<Target>>>,
 }
@@ -94,6 +96,7 @@ mod tests {
             lookups: [7, 0, 0, 0, 2, 0],
             last_error: None,
             endpoints: 3,
+            is_name_gone: false,
             answers: BTreeMap::new(),
         };
         let (_fresh, fresh) = watch::channel(Status::default());
