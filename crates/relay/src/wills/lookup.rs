@@ -33,7 +33,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(6);
 /// below [`FIRST_TIMEOUT`], so any wait for a silent member outdates the other replies.
 const OUTDATED_AFTER: Duration = Duration::from_millis(200);
 
-/// The latest reply of one member.
+/// What one member has found, with the ages at its latest reply.
 struct MemberReply {
     from: SocketAddr,
     received_at: Instant,
@@ -119,9 +119,20 @@ impl ClientSearch {
         };
         while let Ok(Some(reply)) = timeout(span, replies.recv()).await {
             let found = serde_json::from_str(&reply.text).unwrap_or_default();
-            self.replies.retain(|earlier| earlier.from != reply.from);
-            self.replies.push(MemberReply { from: reply.from, received_at: now(), found });
+            self.store(reply.from, found);
         }
+    }
+
+    /// Stores a reply, and keeps the clients that only the member's earlier reply has. They came
+    /// back, so their wills must not be published, even if they have disconnected since.
+    fn store(&mut self, from: SocketAddr, mut found: Vec<FoundClient>) {
+        if let Some(index) = self.replies.iter().position(|earlier| earlier.from == from) {
+            let mut earlier = self.replies.remove(index);
+            earlier.found.retain(|old| !found.iter().any(|new| new.is_same_client(*old)));
+            let waited_ms = age_ms(earlier.received_at);
+            found.extend(earlier.found.into_iter().map(|old| old.older_by(waited_ms)));
+        }
+        self.replies.push(MemberReply { from, received_at: now(), found });
     }
 
     fn has_reply(&self, member: SocketAddr) -> bool {
@@ -253,4 +264,27 @@ fn visit_connections(scan: &ClientScan, mut lookups: Vec<ClientLookup>) {
         }
     });
     lookups.into_iter().for_each(ClientLookup::finish);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_reply_adds_clients_and_neither_erases_nor_repeats_one() {
+        let key = |number: u64| WillKey(number.try_into().unwrap());
+        let client = |number| FoundClient::Connection(key(number), None, 0);
+        let member = SocketAddr::from(([127, 0, 0, 1], 7946));
+        let mut search = ClientSearch { clients: Vec::new(), replies: Vec::new() };
+        search.store(member, vec![client(1), client(2)]);
+        search.replies[0].received_at -= Duration::from_secs(1);
+        // An invalid reply is stored as an empty one.
+        for found in [vec![client(2), client(3)], Vec::new()] {
+            search.store(member, found);
+            let [reply] = &search.replies[..] else { panic!("one reply for each member") };
+            let keys: Vec<_> = reply.found.iter().map(|found| found.key()).collect();
+            assert_eq!(keys, [2, 3, 1].map(key));
+            assert!(matches!(reply.found[2], FoundClient::Connection(_, _, 1000..)));
+        }
+    }
 }

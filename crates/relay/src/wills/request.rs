@@ -65,6 +65,14 @@ impl FoundClient {
         key
     }
 
+    /// Whether both entries have the same key and tenant, whatever their ages.
+    pub(super) fn is_same_client(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Connection(_, one, _), Self::Connection(_, other, _)) if one != other => false,
+            _ => self.key() == other.key(),
+        }
+    }
+
     /// The same connection, so much later.
     pub(super) const fn older_by(self, ms: u64) -> Self {
         match self {
