@@ -7,7 +7,8 @@ use crate::event::ConnectFailure;
 use crate::health::snapshot::FAILURE_STREAK_MIN;
 use std::time::{Duration, Instant};
 
-/// A refusal after a longer pause no longer continues a limit. Its problem has ended by then.
+/// A limit ends after this time without a refusal. Otherwise failures of another kind, even weeks
+/// later, would report the broker as full.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
 /// The last refusal of a broker that has been found at a limit.
@@ -22,7 +23,7 @@ impl LimitWatch {
         if streak >= FAILURE_STREAK_MIN {
             self.last = failure.may_be_limit().then_some((failure, now));
         } else {
-            self.last.take_if(|(_, at)| now > *at + PAUSE_MAX);
+            self.tick(now);
         }
     }
 
@@ -34,7 +35,17 @@ impl LimitWatch {
         }
     }
 
-    /// How the broker refuses clients. No timer ends this, so it only explains recent failures.
+    /// Forgets a refusal that is too old.
+    pub(super) fn tick(&mut self, now: Instant) {
+        self.last.take_if(|(_, at)| now >= *at + PAUSE_MAX);
+    }
+
+    /// When [`Self::tick`] forgets the last refusal.
+    pub(super) fn ends_at(&self) -> Option<Instant> {
+        self.last.map(|(_, at)| at + PAUSE_MAX)
+    }
+
+    /// How the broker has refused clients within [`PAUSE_MAX`].
     pub(super) fn refusal(&self) -> Option<ConnectFailure> {
         self.last.map(|(failure, _)| failure)
     }

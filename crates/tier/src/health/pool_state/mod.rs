@@ -300,7 +300,8 @@ impl PoolState {
         let waits =
             self.notice_state.blocked_at.is_some() || self.candidates.values().any(is_watched);
         let poll_at = self.settled_at.filter(|_| waits).map(|at| at + POLL_INTERVAL);
-        until.chain(poll_at).chain(self.notice_state.report_at).min()
+        let limits = self.candidates.values().filter_map(|candidate| candidate.limit.ends_at());
+        until.chain(limits).chain(poll_at).chain(self.notice_state.report_at).min()
     }
 
     /// The snapshot to publish.
@@ -437,6 +438,7 @@ impl PoolState {
     fn settle(&mut self, traffic: &[EndpointTraffic], now: Instant, effects: &mut Effects) {
         for candidate in self.candidates.values_mut() {
             candidate.outlier.tick(now);
+            candidate.limit.tick(now);
             candidate.is_silent = false;
             candidate.is_spare_address = false;
         }

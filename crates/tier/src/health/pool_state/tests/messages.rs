@@ -97,6 +97,9 @@ fn an_endpoint_that_fails_all_its_clients_shows_that_while_it_is_up() {
     fixture.succeed(1);
     assert!(fixture.advance(1).changed);
     assert_eq!(fixture.why(1), "");
+    // The only timer left forgets the last refusal.
+    assert!(fixture.state.next_timer().unwrap() > fixture.now + Duration::from_secs(18));
+    fixture.advance(19);
     assert_eq!(fixture.state.next_timer(), None);
 }
 

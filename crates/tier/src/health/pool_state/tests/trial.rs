@@ -135,3 +135,14 @@ fn a_broker_stays_at_its_limit_while_it_refuses_clients_that_others_accept() {
         assert_eq!(view_of(&fixture.state, id(1)).refusal_at_limit, expected, "{event:?}");
     }
 }
+
+#[test]
+fn a_limit_is_forgotten_without_any_further_event() {
+    let full = ConnectFailure::ConnackUnavailable(3);
+    let mut fixture = on_trial(full);
+    fixture.apply(PoolEvent::TrialPassed(id(1)));
+    wait(&mut fixture, 12);
+    assert_eq!(view_of(&fixture.state, id(1)).refusal_at_limit, Some(full));
+    wait(&mut fixture, 2);
+    assert_eq!(view_of(&fixture.state, id(1)).refusal_at_limit, None);
+}
