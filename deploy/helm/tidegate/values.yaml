@@ -72,8 +72,9 @@ createSecrets: true
 # Maximum number of client connections per instance. It must fit the memory limit in resources below: 50000 with TLS take
 # about half of 1Gi, and leave room for the buffers of 1500 slow downloads. Raise the memory request to what your clients take.
 maxConnections: 50000
-# Connections that a drain closes per second. terminationGracePeriodSeconds has to be longer than
-# 25 s + maxConnections / drainRate, or the rest is closed at once.
+# Connections that a drain closes per second. A stop closes faster if its last clients would have too little time to come back
+# before their wills are published: by default above 25000 connections. To keep to the rate and give each client a whole hold,
+# set terminationGracePeriodSeconds to 56 s + maxConnections / drainRate.
 drainRate: 1000
 
 # Any keys of the configuration. They replace the generated ones, and null removes one. Listeners are a map by name.
