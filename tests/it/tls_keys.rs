@@ -44,6 +44,7 @@ async fn use_keys_up(
     let mut answered = 0;
     while client.ping().await.is_ok() {
         answered += 1;
+        assert!(answered < PINGS, "not closed at the limit of its key");
     }
     assert!(answered > 400, "closed after {answered} pings");
     drop(client);

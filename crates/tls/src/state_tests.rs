@@ -229,3 +229,42 @@ fn a_key_at_its_limit_is_updated_in_tls_1_3_and_ends_the_connection_in_tls_1_2()
         assert_eq!(updates, expected_updates);
     }
 }
+
+/// Passes `bytes` to one side. Returns the number of application bytes, and what it sends back.
+fn receive(tls: &mut TlsState, bytes: &[u8]) -> (usize, Vec<u8>) {
+    let mut inbound = ReadBuffers::default();
+    let mut replies = Vec::new();
+    tls.read_buffer(&mut inbound)[..bytes.len()].copy_from_slice(bytes);
+    let opened = tls.open(&mut inbound, bytes.len(), &mut replies).unwrap();
+    (opened.plain, replies)
+}
+
+#[test]
+fn the_limit_of_a_key_also_applies_towards_a_broker() {
+    for (version, expected_updates) in [(&TLS13, 4), (&TLS12, 0)] {
+        let name = "localhost".try_into().unwrap();
+        let mut tls = TlsState::client(Arc::new(client(version)), name).unwrap();
+        let (mut broker, _) = store().begin(Vec::new(), None).unwrap();
+        let mut from_broker = Vec::new();
+        for _ in 0..4 {
+            let (_, flight) = receive(&mut tls, &from_broker);
+            (_, from_broker) = receive(&mut broker, &flight);
+        }
+        // Ten messages of 100 bytes reach it.
+        tls.set_key_limit(1300);
+        let mut updates = 0;
+        for number in 0..50 {
+            let mut sealed = Vec::new();
+            let end = tls.seal(&[number; 100], &mut sealed, 0).unwrap();
+            // A `KeyUpdate` is a second record.
+            updates += usize::from(end > 129);
+            let (plain, replies) = receive(&mut broker, &sealed[..end]);
+            assert_eq!(plain, 100);
+            receive(&mut tls, &replies);
+            let end = broker.seal(b"ack", &mut sealed, 0).unwrap();
+            assert_eq!(receive(&mut tls, &sealed[..end]).0, 3);
+            assert_eq!(tls.must_close(), version == &TLS12 && number >= 10, "{number}");
+        }
+        assert_eq!(updates, expected_updates);
+    }
+}
