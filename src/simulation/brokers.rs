@@ -18,6 +18,7 @@ use tidegate_relay::wills::HeldSocket;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::down::{HostReading, Unacknowledged};
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::event::ProbeResult;
 use tidegate_wire::mqtt::DISCONNECT;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
@@ -119,6 +120,8 @@ pub(super) struct Brokers {
     pub(super) links: Vec<Link>,
     /// Those that take no new connections.
     pub(super) down: BTreeSet<usize>,
+    /// Those to which a TCP connect times out.
+    pub(super) unreachable: BTreeSet<usize>,
     /// Since when the host of a broker has acknowledged nothing.
     pub(super) silent_hosts: BTreeMap<usize, Ms>,
     /// From a CONNECT to its CONNACK, and from our close to the broker's.
@@ -126,6 +129,8 @@ pub(super) struct Brokers {
     /// By broker.
     pub(super) desks: BTreeMap<usize, LoginDesk>,
     pub(super) logins: LoginCounts,
+    /// When an instance has received the denial of a login, and for which device.
+    pub(super) denials: Vec<(Ms, usize)>,
     pub(super) incident: Incident,
     pub(super) subscribers: Subscribers,
     /// Open links by broker.
@@ -146,6 +151,26 @@ impl Brokers {
 
     pub(super) fn connections(&self, broker: usize) -> usize {
         self.open.get(&broker).copied().unwrap_or(0)
+    }
+
+    /// What a health check finds. `logs_in`: it sends a CONNECT, as with `probe = "mqtt"`.
+    pub(super) fn probe(&self, broker: usize, logs_in: bool) -> ProbeResult {
+        let conduct = self.desks.get(&broker).map(|desk| &desk.conduct);
+        let conduct = conduct.filter(|conduct| logs_in && conduct.during.contains(&now_ms()));
+        let limit = conduct.and_then(|conduct| conduct.limit);
+        if self.down.contains(&broker) {
+            ProbeResult::Refused
+        } else if self.unreachable.contains(&broker) {
+            ProbeResult::Down("connect timed out".to_owned())
+        } else if self.incident.is_evacuating(broker, now_ms()) {
+            ProbeResult::Draining("status 503".to_owned())
+        } else if conduct.is_some_and(|conduct| conduct.hangs) {
+            ProbeResult::Silent("no CONNACK".to_owned())
+        } else if limit.is_some_and(|(max, _)| self.connections(broker) >= max) {
+            ProbeResult::Full("server busy".to_owned())
+        } else {
+            ProbeResult::Up(Duration::from_millis(1))
+        }
     }
 
     /// The broker that has accepted the device last.

@@ -2,7 +2,7 @@
 
 use super::brokers::{ZONES, broker_at, endpoint};
 use super::subscribers;
-use super::threads::{Role, SimulatedThread, now_ms, sleep_ms};
+use super::threads::{Role, SimulatedThread, sleep_ms};
 use super::worker::Worker;
 use super::world::{Setup, World};
 use crate::admin::members::serve_members;
@@ -31,19 +31,21 @@ use tidegate_brokers::health::VirtualProber;
 use tidegate_brokers::pool::Pool;
 use tidegate_gossip::Cluster;
 use tidegate_relay::listener::{ConnectionLimit, WorkerSlot};
-use tidegate_relay::relay::socketless::SocketlessListener;
+use tidegate_relay::relay::socketless::{SocketlessListener, SocketlessPool};
 use tidegate_relay::relay::{BufferBudget, ConnectionOrigin, ConnectionRegistry, WorkerClock};
 use tidegate_relay::wills::Wills;
 use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_runtime::orders::Orders;
 use tidegate_runtime::tasks::Tasks;
-use tidegate_tier::event::ProbeResult;
 use tidegate_tier::orders::lifted::LiftedOrders;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub(super) const POOL: &str = "brokers";
+
+/// The fallback of [`POOL`], in a setup that has one.
+const STANDBY: &str = "standby";
 
 pub(super) fn name(instance: usize) -> String {
     format!("lb-{instance:02}")
@@ -98,7 +100,16 @@ impl Environment for Host {
 
 fn configuration(setup: &Setup, instance: usize) -> Config {
     let seeds: Vec<_> = (0..setup.instances).map(|other| addr(other).to_string()).collect();
-    let endpoints: Vec<_> = (0..setup.brokers).map(|broker| endpoint(broker).to_string()).collect();
+    let endpoints: Vec<_> = (0..setup.brokers)
+        .map(|broker| {
+            let is_backup = broker >= setup.brokers - setup.backups;
+            format!("{{ address = '{}', backup = {is_backup} }}", endpoint(broker))
+        })
+        .collect();
+    let fallback = format!(
+        "fallback = '{STANDBY}'\n[pools.{STANDBY}]\nendpoints = ['{}']",
+        endpoint(setup.brokers)
+    );
     let zones = r#"zones.networks = { z0 = ["10.0.0.0/16"], z1 = ["10.1.0.0/16"] }"#;
     let text = format!(
         "instance.name = {name:?}
@@ -106,11 +117,16 @@ fn configuration(setup: &Setup, instance: usize) -> Config {
         {settings}
         dns.servers = ['10.0.0.253']
         cluster = {{ bind = '{bind}', seeds = {seeds:?}, keys_file = 'keys' }}
-        listeners = [{{ bind = '0.0.0.0:1883' }}]
+        listeners = [{{ bind = '0.0.0.0:1883', pool = '{POOL}' }}]
         [pools.{POOL}]
-        endpoints = {endpoints:?}
+        endpoints = [{endpoints}]
         {pool_settings}
-        {zones}",
+        {probe}
+        {zones}
+        {fallback}",
+        endpoints = endpoints.join(", "),
+        probe = if setup.has_mqtt_probe { "health.probe = 'mqtt'" } else { "" },
+        fallback = if setup.has_fallback { &fallback } else { "" },
         name = name(instance),
         zone = instance % ZONES,
         settings = setup.settings,
@@ -191,16 +207,8 @@ impl Starting {
         let wills =
             Wills::spawn(config.goodbye.clone(), host, &Tasks::default().on(threads.wills.clone()));
         let brokers = Arc::clone(&world.brokers);
-        let probe = move |endpoint| {
-            let brokers = brokers.lock();
-            if brokers.down.contains(&broker_at(endpoint)) {
-                ProbeResult::Refused
-            } else if brokers.incident.is_evacuating(broker_at(endpoint), now_ms()) {
-                ProbeResult::Draining("status 503".to_owned())
-            } else {
-                ProbeResult::Up(Duration::from_millis(1))
-            }
-        };
+        let logs_in = world.setup.has_mqtt_probe;
+        let probe = move |endpoint| brokers.lock().probe(broker_at(endpoint), logs_in);
         let (brokers, outside) = (Arc::clone(&world.brokers), world.outside.clone());
         let dial = move |endpoint| subscribers::connect(&brokers, &outside, broker_at(endpoint));
         let active = watch::Sender::new(ActiveConfig::new(&config, None));
@@ -249,15 +257,31 @@ impl Starting {
         let lifecycle = assembly.lifecycle(&tier, &closer);
         let upgrader = assembly.upgrader(link, &tier, closer);
         threads.control.spawn(async move { active.closed().await });
-        let origin =
-            Arc::new(ConnectionOrigin { pool: POOL.to_owned(), ..ConnectionOrigin::default() });
+        let pools = pools_of_listener(&assembly.pools);
+        let origin = Arc::clone(&pools[0].origin);
         let WorkerSlot { registry, clock } = assembly.worker_slots[0].clone();
         let listener = SocketlessListener { registry, clock, origin, wills: assembly.wills };
-        let pool = Arc::clone(&assembly.pools.now().current[0].pool);
-        let worker = Worker::start(&world, number, threads.worker.clone(), listener, pool);
+        let worker = Worker::start(&world, number, threads.worker.clone(), listener, pools);
         let bound = Mutex::new(Some(cluster.addr()));
         Process { world, number, threads, worker, api, lifecycle, upgrader, cluster_tasks, bound }
     }
+}
+
+/// The listener's pool, and its fallback if it has one.
+fn pools_of_listener(pools: &PoolSet) -> Vec<SocketlessPool> {
+    let pools = pools.now();
+    [(POOL, None), (STANDBY, Some(POOL))]
+        .into_iter()
+        .filter_map(|(name, instead_of)| {
+            let origin = ConnectionOrigin {
+                pool: name.to_owned(),
+                instead_of: instead_of.map(str::to_owned),
+                ..ConnectionOrigin::default()
+            };
+            let pool = Arc::clone(&pools.get(name)?.pool);
+            Some(SocketlessPool { pool, origin: Arc::new(origin) })
+        })
+        .collect()
 }
 
 impl Process {
@@ -270,7 +294,7 @@ impl Process {
     }
 
     pub(super) fn pool(&self) -> Arc<Pool> {
-        Arc::clone(&self.upgrader.link.pools.now().current[0].pool)
+        Arc::clone(self.worker.pool())
     }
 
     pub(super) fn accepts(&self) -> bool {

@@ -7,13 +7,14 @@ use super::incidents::BAD_PASSWORD;
 use super::logins::{Answer, Login, NOT_AUTHORIZED, Refusal};
 use super::threads::{Ms, SimulatedThread, charge, now_ms, sleep_ms, time_in_queue};
 use super::world::{ClientSide, World};
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_brokers::pool::{LateAnswer, Pool, Slot};
 use tidegate_relay::relay::socketless::{
-    SocketlessConnection, SocketlessListener, WILL_PROPAGATION,
+    SocketlessConnection, SocketlessListener, SocketlessPool, WILL_PROPAGATION,
 };
 use tidegate_relay::relay::{
     AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
@@ -45,7 +46,8 @@ pub(super) struct Worker {
     process: usize,
     thread: SimulatedThread,
     listener: Arc<SocketlessListener>,
-    pool: Arc<Pool>,
+    /// The listener's pool, and then its fallback.
+    pools: Vec<SocketlessPool>,
     /// By the key in the registry.
     relayed: Mutex<Vec<Option<Relayed>>>,
 }
@@ -56,18 +58,22 @@ impl Worker {
         process: usize,
         thread: SimulatedThread,
         listener: SocketlessListener,
-        pool: Arc<Pool>,
+        pools: Vec<SocketlessPool>,
     ) -> Arc<Self> {
         let worker = Arc::new(Self {
             world: Arc::clone(world),
             process,
             thread,
             listener: Arc::new(listener),
-            pool,
+            pools,
             relayed: Mutex::default(),
         });
         worker.thread.spawn(Arc::clone(&worker).follow_orders());
         worker
+    }
+
+    pub(super) fn pool(&self) -> &Arc<Pool> {
+        &self.pools[0].pool
     }
 
     pub(super) fn accept(self: &Arc<Self>, client: ClientSide) {
@@ -96,7 +102,8 @@ impl Worker {
         let search_from = (now_ms(), time_in_queue());
         let dialer = SimulatedDialer {
             world: &self.world,
-            first_attempt_from: Mutex::new(self.pool.has_open_endpoint().then_some(search_from)),
+            connect_timeout: self.pool().settings().connect_timeout,
+            first_attempt_from: Mutex::new(self.pool().has_open_endpoint().then_some(search_from)),
             paced_from: Mutex::default(),
             link: Link { began_at, ..Link::new(client.device, 0, self.process, connection.key()) },
         };
@@ -106,7 +113,7 @@ impl Worker {
                 (device.gives_up == LinkEnd::InOrder).then_some(EarlyPacket::Disconnect),
             )
         };
-        let found = connection.search(&self.pool, &dialer, client_end).await;
+        let found = connection.search(&connect, &self.pools, &dialer, client_end.shared()).await;
         let Some((slot, SimulatedLink { side: Some(broker), .. })) = found else {
             return connection.conclude(None, false);
         };
@@ -161,7 +168,7 @@ impl Worker {
             };
             if let Some(Relayed { broker, slot, connection, client }) = self.take(key, may_move) {
                 let slot =
-                    new.pool.adopt(slot.endpoint(), slot.why(), slot.pick_context()).unwrap();
+                    new.pool().adopt(slot.endpoint(), slot.why(), slot.pick_context()).unwrap();
                 let connection = new.listener.adopt(&connection);
                 broker.change(|link| (link.process, link.key) = (new.process, connection.key()));
                 new.keep(Relayed { broker, slot, connection, client });
@@ -175,6 +182,7 @@ impl Worker {
 
 struct SimulatedDialer<'a> {
     world: &'a World,
+    connect_timeout: Duration,
     /// When the search began, and its time in the queue by then, until its first attempt is over. `None` if the client had to wait
     /// for a broker anyway.
     first_attempt_from: Mutex<Option<(Ms, Ms)>>,
@@ -208,11 +216,16 @@ impl Dialer for SimulatedDialer<'_> {
     async fn reach(
         &self,
         endpoint: EndpointId,
-        _: &mut Instant,
+        deadline: &mut Instant,
     ) -> Result<SimulatedLink, ConnectFailure> {
         let paced = self.paced_from.lock().take().map_or(0, |from| now_ms() - from);
         sleep_ms(1).await;
         let broker = broker_at(endpoint);
+        if self.world.brokers.lock().unreachable.contains(&broker) {
+            sleep_until((Instant::now() + self.connect_timeout).min(*deadline)).await;
+            *self.first_attempt_from.lock() = None;
+            return Err(ConnectFailure::DialTimeout);
+        }
         if self.world.brokers.lock().down.contains(&broker) {
             *self.first_attempt_from.lock() = None;
             return Err(ConnectFailure::Refused);
@@ -235,6 +248,7 @@ impl Dialer for SimulatedDialer<'_> {
                 BrokerVerdict::Accepted
             }
             Answer::Refused(Refusal::Connack(code @ (BAD_PASSWORD | NOT_AUTHORIZED))) => {
+                self.world.brokers.lock().denials.push((now_ms(), self.link.device));
                 BrokerVerdict::Refused(code)
             }
             Answer::Refused(Refusal::Connack(code)) => {

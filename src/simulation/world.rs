@@ -23,6 +23,12 @@ pub(super) struct Setup {
     pub(super) seed: u64,
     pub(super) instances: usize,
     pub(super) brokers: usize,
+    /// So many of the last brokers are backups.
+    pub(super) backups: usize,
+    /// The pool has a fallback, whose only broker has the number after the pool's own.
+    pub(super) has_fallback: bool,
+    /// The health checks log in, and so find a broker that hangs or is full.
+    pub(super) has_mqtt_probe: bool,
     /// Lines of TOML with dotted keys, for all instances.
     pub(super) settings: String,
     /// The same for their pool.
@@ -58,6 +64,9 @@ impl Setup {
             seed,
             instances,
             brokers,
+            backups: 0,
+            has_fallback: false,
+            has_mqtt_probe: false,
             settings: String::new(),
             pool_settings: String::new(),
             has_zones: false,

@@ -70,6 +70,13 @@ fn report(seeds: &Seeds, all: &BTreeMap<u64, Comparison>) -> BTreeSet<u64> {
         sum(|one| one.outcome.waited_s) / sum(|one| one.plain_waited_s),
         sum(|one| one.outcome.logins.read.into()) / sum(|one| one.plain_logins),
     );
+    let denying = || all.iter().filter(|(seed, _)| Scenario::generate(**seed).has_denying_broker());
+    println!(
+        "in the {} seeds with a broker that denies everyone, devices wait {:.0} s, and {:.0} s behind plain proxies",
+        denying().count(),
+        denying().map(|(_, one)| one.outcome.waited_s).sum::<f64>(),
+        denying().map(|(_, one)| one.plain_waited_s).sum::<f64>(),
+    );
     let excused = all.values().filter(|one| !one.exceptions.is_empty()).count();
     println!(
         "{excused} need an exception: {:?}",

@@ -2,7 +2,7 @@
 
 use crate::simulation::brokers::LinkEnd;
 use crate::simulation::devices::{Change, Device};
-use crate::simulation::logins::{Conduct, Refusal};
+use crate::simulation::logins::{Conduct, NOT_AUTHORIZED, Refusal};
 use crate::simulation::threads::Ms;
 use crate::simulation::world::Setup;
 use fastrand::Rng;
@@ -90,7 +90,7 @@ impl Scenario {
         for _ in 0..[0, 0, 1, 2][rng.usize(..4)] {
             add_fault(&mut conduct, rng.u64(..KINDS), old, rng);
         }
-        Self {
+        let mut scenario = Self {
             setup: Setup {
                 broker_latency: [1, 5, 40][rng.usize(..3)],
                 back_off: BACK_OFF,
@@ -113,7 +113,20 @@ impl Scenario {
                 disconnecting: [0, 0, 30, 100][rng.usize(..4)],
                 expired: [0, 0, 2, 20][rng.usize(..4)],
             },
+        };
+        // Drawn last, so that the seeds in `known_failures.txt` keep the rest of their scenarios.
+        if let Some((_, refusal)) = &mut scenario.conduct.refuses_devices
+            && rng.u8(..4) == 0
+        {
+            *refusal = Refusal::Connack(NOT_AUTHORIZED);
         }
+        scenario
+    }
+
+    /// Whether some brokers deny every login, while the others work.
+    pub(super) fn has_denying_broker(&self) -> bool {
+        self.conduct.refuses_devices == Some((100, Refusal::Connack(NOT_AUTHORIZED)))
+            && self.faulty < self.setup.brokers
     }
 
     /// A device of the fleet. It is the same in each play.

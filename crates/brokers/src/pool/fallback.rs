@@ -136,6 +136,11 @@ impl Fallback {
         self.is_on.load(Relaxed)
     }
 
+    /// Whether the fallback is on, and its pool could serve clients.
+    pub fn takes_over(&self) -> bool {
+        self.is_on() && self.is_ready()
+    }
+
     /// Whether a client that arrives now may stay.
     pub fn accepts_client(&self) -> bool {
         !self.is_on() || self.state.lock().accepts_client(now())

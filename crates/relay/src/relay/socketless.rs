@@ -4,6 +4,8 @@
 use super::connect::comeback::ComebackState;
 use super::connect::dialer::{BrokerVerdict, ClientEnd, Dialer, FoundBroker};
 use super::connect::joining::{Joining, Progress};
+use super::connect::pending_client::route_key;
+use super::connect::route::may_fall_back;
 use super::connect::search::BrokerSearch;
 use super::connection::{Connection, ConnectionOrigin};
 use super::forward::buffered::BufferCharge;
@@ -36,6 +38,14 @@ pub struct SocketlessListener {
     pub origin: Arc<ConnectionOrigin>,
     /// The holds of the process.
     pub wills: Arc<Wills>,
+}
+
+/// A pool that can serve the listener's clients.
+pub struct SocketlessPool {
+    /// The pool.
+    pub pool: Arc<Pool>,
+    /// The origin of the connections that it serves.
+    pub origin: Arc<ConnectionOrigin>,
 }
 
 /// Leaves the registry when it is dropped.
@@ -110,32 +120,48 @@ impl SocketlessConnection {
         self.connection.request_migration() && self.connection.should_migrate()
     }
 
-    /// Searches for a broker, with the default settings of a listener. `None`: none has accepted the client.
+    /// Searches for a broker, with the default settings of a listener. `pools` are the listener's
+    /// pool and its fallbacks, in order. `None`: no broker has accepted the client.
     pub async fn search<D: Dialer>(
         &self,
-        pool: &Arc<Pool>,
+        connect: &Connect<'_>,
+        pools: &[SocketlessPool],
         dialer: &D,
-        client_end: impl Future<Output = ClientEnd>,
+        client_end: impl Future<Output = ClientEnd> + Clone,
     ) -> Option<(Slot, D::Link)> {
-        let joining = Joining {
-            dialer,
-            connection: &self.connection,
-            origin: &self.listener.origin,
-            wills: &self.listener.wills,
-            comeback: &self.comeback,
-            pool,
-            settings: &pool.settings(),
-            has_fallback: false,
-            join_timeout: Settings::default().join_timeout,
-            peer: self.connection.peer,
-            route_key: None,
-            is_mqtt: true,
-            started: tokio::time::Instant::now(),
-            progress: Progress::default(),
-        };
-        let found = BrokerSearch::new(&joining).run(client_end).await;
-        let FoundBroker { slot, link, answer, .. } = found.ok()?;
-        (answer.verdict == BrokerVerdict::Accepted).then_some((slot, link))
+        for (index, SocketlessPool { pool, origin }) in pools.iter().enumerate() {
+            if !pool.fallback().accepts_client() && pool.fallback().takes_over() {
+                continue;
+            }
+            let settings = pool.settings();
+            let route_key = route_key(settings.affinity, connect);
+            let joining = Joining {
+                dialer,
+                connection: &self.connection,
+                origin,
+                wills: &self.listener.wills,
+                comeback: &self.comeback,
+                pool,
+                settings: &settings,
+                has_fallback: index + 1 < pools.len(),
+                join_timeout: Settings::default().join_timeout,
+                peer: self.connection.peer,
+                route_key: route_key.as_deref(),
+                is_mqtt: true,
+                started: tokio::time::Instant::now(),
+                progress: Progress::default(),
+            };
+            match BrokerSearch::new(&joining).run(client_end.clone()).await {
+                Ok(FoundBroker { slot, link, answer, .. }) => {
+                    self.connection.set_origin(origin);
+                    return (answer.verdict == BrokerVerdict::Accepted).then_some((slot, link));
+                }
+                Err(refusal)
+                    if may_fall_back(refusal.end.reason) && pool.fallback().takes_over() => {}
+                Err(_) => break,
+            }
+        }
+        None
     }
 
     /// `broker` has accepted the client, or none has.

@@ -39,9 +39,8 @@ pub(crate) fn fall_back(
     client: &mut PendingClient,
     guard: &mut ConnectionGuard,
 ) -> Result<bool, ConnectionEnd> {
-    let fallback = guard.context.pool.fallback();
-    let next = guard.context.fallback.as_ref().filter(|_| fallback.is_on() && fallback.is_ready());
-    let next = next.map(Arc::clone);
+    let takes_over = guard.context.pool.fallback().takes_over();
+    let next = guard.context.fallback.as_ref().filter(|_| takes_over).map(Arc::clone);
     next.map_or(Ok(false), |context| switch_pool(context, client, guard))
 }
 

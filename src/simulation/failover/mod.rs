@@ -1,0 +1,69 @@
+//! Test: in every kind of pool, failover moves no client that is better off where it is.
+//!
+//! Each seed is one pool, with or without backups, affinity and a fallback, and the faults of its
+//! brokers. Reading order: `scenario`, `play`, `invariants`. No seed may fail.
+
+mod invariants;
+mod play;
+mod scenario;
+
+use super::seeds::Seeds;
+use invariants::{INVARIANTS, Verdict};
+use scenario::Scenario;
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
+const SEEDS: u64 = 200;
+
+/// The result of one seed.
+struct Judged {
+    verdicts: [Verdict; INVARIANTS.len()],
+    has_used_fallback: bool,
+    /// A hash of all connections. Two builds with equal hashes have behaved alike.
+    digest: u64,
+}
+
+fn digest(value: impl std::hash::Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+fn judge(seed: u64) -> Judged {
+    let scenario = Scenario::generate(seed);
+    let record = play::play(&scenario);
+    Judged {
+        verdicts: INVARIANTS.map(|(_, invariant)| invariant(&scenario, &record)),
+        has_used_fallback: record.fallback_at.is_some(),
+        digest: digest((&record.links, &record.denials, record.fallback_at)),
+    }
+}
+
+#[test]
+#[should_panic(expected = "seeds fail")]
+fn no_failover_does_harm_in_any_kind_of_pool() {
+    let seeds = Seeds::of("no_failover", SEEDS);
+    let all = seeds.play(judge);
+    let is_replay = matches!(seeds, Seeds::Replay(_));
+    let mut failed = BTreeSet::new();
+    for (index, (name, _)) in INVARIANTS.iter().enumerate() {
+        let held = all.values().filter(|one| one.verdicts[index] == Verdict::Held).count();
+        let mut broken = 0;
+        for (seed, one) in &all {
+            if let Verdict::Broken(how) = &one.verdicts[index] {
+                println!("seed {seed} breaks \"{name}\": {how}\n  {:?}", Scenario::generate(*seed));
+                failed.insert(*seed);
+                broken += 1;
+            }
+        }
+        println!("\"{name}\" holds in {held} seeds, and is broken in {broken}");
+        assert!(is_replay || all.len() < 100 || held + broken > 0, "no seed tests \"{name}\"");
+    }
+    let fallbacks = all.values().filter(|one| one.has_used_fallback).count();
+    let digests: Vec<_> = all.values().map(|one| one.digest).collect();
+    println!(
+        "seeds {:?}: {fallbacks} use the fallback; digest {:016x}",
+        seeds.range(),
+        digest(digests)
+    );
+    assert!(is_replay || all.len() < 100 || fallbacks > 0, "the fallback never starts");
+    seeds.assert_no_new_failure(&failed, 0.0);
+}

@@ -1,0 +1,219 @@
+//! What a seed stands for: a kind of pool, faults of its brokers, devices that reconnect during
+//! them, and what happens afterwards.
+
+use crate::simulation::brokers::LinkEnd;
+use crate::simulation::devices::{Change, Device};
+use crate::simulation::logins::{Conduct, NOT_AUTHORIZED, Refusal};
+use crate::simulation::threads::Ms;
+use crate::simulation::world::Setup;
+use fastrand::Rng;
+use std::ops::Range;
+
+/// What identifies a client for affinity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AffinityKey {
+    ClientId,
+    Username,
+    Source,
+    /// `policy = "source-hash"`.
+    SourceHash,
+}
+
+/// How one broker fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FaultKind {
+    /// It loses its connections, and its port is closed.
+    Dies,
+    /// TCP connects time out.
+    Unreachable,
+    /// It reads nothing, and later processes all that it was sent.
+    Stalls,
+    /// It answers no CONNECT, and closes when the client does.
+    LoginsHang,
+    /// It is at its own connection limit.
+    Full(Refusal),
+    /// An operator has lowered its `max_connections`.
+    Limited,
+    /// It answers "not authorized" to everyone.
+    Denies,
+}
+
+impl FaultKind {
+    fn draw(rng: &mut Rng) -> Self {
+        let full = [Refusal::CloseUnread, Refusal::Close, Refusal::Connack(0x89)];
+        match rng.u8(..9) {
+            0 | 1 => Self::Dies,
+            2 => Self::Unreachable,
+            3 => Self::Stalls,
+            4 => Self::LoginsHang,
+            5 => Self::Denies,
+            6 => Self::Limited,
+            _ => Self::Full(full[rng.usize(..full.len())]),
+        }
+    }
+
+    /// How a broker with this fault treats the CONNECTs that reach it.
+    pub(super) fn conduct(self, during: Range<Ms>) -> Conduct {
+        let healthy = Conduct { during, ..Conduct::default() };
+        match self {
+            Self::Dies | Self::Unreachable | Self::Limited => healthy,
+            Self::Stalls => Conduct { hangs: true, ..healthy },
+            Self::LoginsHang => Conduct { ignores: 100, drops_abandoned: true, ..healthy },
+            Self::Full(refusal) => Conduct { limit: Some((0, refusal)), ..healthy },
+            Self::Denies => Conduct {
+                refuses_devices: Some((100, Refusal::Connack(NOT_AUTHORIZED))),
+                ..healthy
+            },
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Fault {
+    pub(super) broker: usize,
+    pub(super) kind: FaultKind,
+    /// The times count from the moment at which the fleet is connected.
+    pub(super) during: Range<Ms>,
+}
+
+/// A job that an operator starts.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Order {
+    Level,
+    Empty { broker: usize },
+}
+
+/// The brokers that have lost their passwords when the faults are over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LostPasswords {
+    Nowhere,
+    /// Those that had a fault.
+    AtFaultyBrokers,
+    /// All brokers of the pool, as soon as no instance uses the fallback.
+    AfterTheReturn,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Scenario {
+    pub(super) setup: Setup,
+    /// What strict affinity goes by, if the pool has it.
+    pub(super) strict_key: Option<AffinityKey>,
+    pub(super) devices: u32,
+    pub(super) patience: Option<Ms>,
+    pub(super) changing_id_percent: u8,
+    /// While the faults last, so many devices reconnect at once, with this time between two waves.
+    pub(super) wave: u32,
+    pub(super) wave_gap: Ms,
+    pub(super) faults: Vec<Fault>,
+    pub(super) order_during_faults: Option<Order>,
+    pub(super) lost_passwords: LostPasswords,
+    pub(super) order_after_faults: Option<Order>,
+}
+
+fn draw<T: Copy>(choices: &[T], rng: &mut Rng) -> T {
+    choices[rng.usize(..choices.len())]
+}
+
+impl Scenario {
+    pub(super) fn generate(seed: u64) -> Self {
+        let rng = &mut Rng::with_seed(seed);
+        let brokers = rng.usize(2..=4);
+        let setup = Setup {
+            backups: draw(&[0, 0, 1, brokers - 1], rng),
+            has_fallback: rng.u8(..3) > 0,
+            has_mqtt_probe: rng.u8(..3) == 0,
+            broker_latency: draw(&[1, 5, 40], rng),
+            back_off: 500..3000,
+            ..Setup::new(seed, rng.usize(1..=3), brokers)
+        };
+        let empty = Order::Empty { broker: rng.usize(..brokers) };
+        let lost_passwords =
+            [LostPasswords::Nowhere, LostPasswords::AtFaultyBrokers, LostPasswords::AfterTheReturn];
+        let mut scenario = Self {
+            setup,
+            strict_key: None,
+            devices: rng.u32(20..90),
+            patience: draw(&[None, Some(3000), Some(5000), Some(30_000)], rng),
+            changing_id_percent: draw(&[0, 0, 0, 30], rng),
+            wave: draw(&[1, 2, 12], rng),
+            wave_gap: draw(&[1000, 3000, 9000], rng),
+            faults: draw_faults(brokers, rng),
+            order_during_faults: draw(&[None, None, None, Some(Order::Level), Some(empty)], rng),
+            lost_passwords: draw(&lost_passwords, rng),
+            order_after_faults: draw(&[None, Some(Order::Level)], rng),
+        };
+        scenario.draw_pool_settings(rng);
+        scenario
+    }
+
+    fn draw_pool_settings(&mut self, rng: &mut Rng) {
+        use AffinityKey::{ClientId, Source, SourceHash, Username};
+        let key =
+            rng.bool().then(|| draw(&[ClientId, ClientId, Username, Source, SourceHash], rng));
+        self.strict_key = key.filter(|_| rng.u8(..4) > 0);
+        let affinity = match key {
+            None => "",
+            Some(ClientId) => "affinity = 'client-id'",
+            Some(Username) => "affinity = 'username'",
+            Some(Source) => "affinity = 'source'",
+            Some(SourceHash) => "policy = 'source-hash'",
+        };
+        self.setup.pool_settings = [
+            affinity,
+            if self.strict_key.is_some() { "affinity_strict = true" } else { "" },
+            if self.setup.has_fallback { "fallback_return = '3s'" } else { "" },
+            draw(&["", "", "admission.connects_per_second = 10"], rng),
+            draw(&["", "health.interval = '5s'"], rng),
+            draw(&["", "", "health.fall = 1", "health.fall = 5"], rng),
+            draw(&["", "", "connect_timeout = '1s'", "connect_timeout = '8s'"], rng),
+        ]
+        .join("\n");
+    }
+
+    /// When the last fault is over.
+    pub(super) fn faults_end(&self) -> Ms {
+        self.faults.iter().map(|fault| fault.during.end).max().unwrap_or_default()
+    }
+
+    /// Whether one of the pool's own brokers takes every client from the start until the faults end.
+    pub(super) fn has_working_broker(&self) -> bool {
+        let works = |broker: usize| {
+            let is_emptied = matches!(self.order_during_faults, Some(Order::Empty { broker: it }) if it == broker);
+            !is_emptied && self.faults.iter().all(|fault| fault.broker != broker)
+        };
+        (0..self.setup.brokers).any(works)
+    }
+
+    /// A device of the fleet.
+    pub(super) fn device(&self, id: u32) -> Device {
+        let changes_id = fastrand::u8(..100) < self.changing_id_percent;
+        Device {
+            tenant: fastrand::u8(..8),
+            will: Device::with_will(id).will.filter(|_| fastrand::bool()),
+            change: if changes_id { Change::ClientId } else { Change::Nothing },
+            gives_up: if fastrand::bool() { LinkEnd::InOrder } else { LinkEnd::Cut },
+            absence: Some((100, 3000)),
+            patience: self.patience,
+            ..Device::plain(id)
+        }
+    }
+}
+
+/// In half of the seeds, all brokers fail, and then mostly at once and in the same way.
+fn draw_faults(brokers: usize, rng: &mut Rng) -> Vec<Fault> {
+    let count = if rng.bool() { brokers } else { rng.usize(1..brokers) };
+    let first = draw(&[0, rng.usize(..brokers)], rng);
+    let draw_fault = |broker, rng: &mut Rng| {
+        let start = rng.u32(1000..6000);
+        let lasts = draw(&[1500, 8000, 20_000, 45_000], rng);
+        Fault { broker, kind: FaultKind::draw(rng), during: start..start + lasts }
+    };
+    let common = (rng.u8(..3) > 0).then(|| draw_fault(0, rng));
+    (first..first + count)
+        .map(|number| number % brokers)
+        .map(|broker| match &common {
+            Some(common) => Fault { broker, ..common.clone() },
+            None => draw_fault(broker, rng),
+        })
+        .collect()
+}
