@@ -19,7 +19,7 @@ use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::probe_sharing::ProberSet;
 use tidegate_tier::health::probe_verdict::Thresholds;
-use tidegate_tier::joining::standby::restart_time;
+use tidegate_tier::joining::failover::restart_time;
 use tidegate_tier::problems::RoutingFinding;
 use tidegate_tls as tls;
 use tidegate_wire::websocket::DEFAULT_PATH;

@@ -45,8 +45,6 @@ pub struct Fallback {
 pub struct BrokerRequest<'a> {
     fallback: &'a Fallback,
     client: ClientRequest,
-    /// The client has closed its sending side.
-    ended: &'a AtomicBool,
 }
 
 impl BrokerRequest<'_> {
@@ -55,9 +53,8 @@ impl BrokerRequest<'_> {
         self.fallback.state.lock().record_served(now());
     }
 
-    /// No broker has answered.
-    pub fn unserved(&self, cause: UnservedCause) {
-        let is_connected = !self.ended.load(Relaxed);
+    /// No broker has answered. `is_connected`: the client has not closed its sending side.
+    pub fn unserved(&self, cause: UnservedCause, is_connected: bool) {
         self.fallback.state.lock().record_unserved(self.client, cause, is_connected, now());
     }
 
@@ -67,7 +64,11 @@ impl BrokerRequest<'_> {
     }
 
     /// Reports the client as waiting, and returns when it should go to the fallback. Cancel-safe. `sleep` is the caller's timer.
-    pub async fn wait_for_fallback<S: Future<Output = ()>>(&self, sleep: impl Fn(Duration) -> S) {
+    pub async fn wait_for_fallback<S: Future<Output = ()>>(
+        &self,
+        sleep: impl Fn(Duration) -> S,
+        is_connected: impl Fn() -> bool,
+    ) {
         let fallback = self.fallback;
         let trial_ends_at = fallback.is_on().then(|| {
             self.client.since + fallback.times().map(|times| times.after).unwrap_or_default()
@@ -81,7 +82,7 @@ impl BrokerRequest<'_> {
             tokio::select! {
                 biased;
                 () = changed => {}
-                () = sleep(REPORT_INTERVAL) => self.unserved(UnservedCause::Waiting),
+                () = sleep(REPORT_INTERVAL) => self.unserved(UnservedCause::Waiting, is_connected()),
             }
         }
     }
@@ -146,14 +147,9 @@ impl Fallback {
         !self.is_on() || self.state.lock().accepts_client(now())
     }
 
-    /// Begins a client's request for a broker. `ended` is set when the client closes its sending side.
-    pub fn begin_request<'a>(
-        &'a self,
-        peer: SocketAddr,
-        id: Option<ClientKey>,
-        ended: &'a AtomicBool,
-    ) -> BrokerRequest<'a> {
-        BrokerRequest { fallback: self, client: ClientRequest { peer, id, since: now() }, ended }
+    /// Begins a client's request for a broker.
+    pub fn begin_request(&self, peer: SocketAddr, id: Option<ClientKey>) -> BrokerRequest<'_> {
+        BrokerRequest { fallback: self, client: ClientRequest { peer, id, since: now() } }
     }
 
     /// The setting, and since when clients go to the other pool, if they do.

@@ -9,7 +9,7 @@ use tidegate_tier::balance::{PickRefusal, Turn, WAIT_MAX};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::routing::RoutingStanding;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
-use tidegate_tier::joining::standby::Tie;
+use tidegate_tier::joining::failover::Destination;
 
 /// How long a client waits when nothing is eligible, because a first probe may be about to succeed. Then it takes a last resort.
 const GRACE: Duration = Duration::from_secs(1);
@@ -181,13 +181,15 @@ impl Pool {
         unfit
     }
 
-    /// Why a client would rather wait for the endpoint that has `failed` it. With `fall = 1`, nobody does.
-    pub fn tie_to(&self, failed: EndpointId, request: &PickRequest<'_>) -> Option<Tie> {
-        let tie = self.picker.lock().tie_to(failed, request);
-        tie.filter(|_| !self.restart_time().is_zero())
+    /// Where a client would go if it left the broker that has `failed` it.
+    pub fn destination_from(&self, failed: EndpointId, request: &PickRequest<'_>) -> Destination {
+        if self.restart_time().is_zero() {
+            return Destination::SamePriority;
+        }
+        self.picker.lock().destination_from(failed, request).unwrap_or(Destination::SamePriority)
     }
 
-    /// See [`tidegate_tier::joining::standby::restart_time`].
+    /// See [`tidegate_tier::joining::failover::restart_time`].
     pub fn restart_time(&self) -> Duration {
         self.settings_tx.borrow().thresholds.restart_time
     }

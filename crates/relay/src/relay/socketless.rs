@@ -3,7 +3,7 @@
 
 use super::connect::comeback::ComebackState;
 use super::connect::dialer::{BrokerVerdict, ClientEnd, Dialer, FoundBroker};
-use super::connect::joining::{Joining, Progress};
+use super::connect::joining::Joining;
 use super::connect::pending_client::route_key;
 use super::connect::route::may_fall_back;
 use super::connect::search::BrokerSearch;
@@ -14,6 +14,7 @@ use super::registry::ConnectionRegistry;
 use super::settings::Settings;
 use super::worker_clock::WorkerClock;
 use crate::wills::{HeldConnection, HeldSocket, HoldTicket, Wills};
+use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -149,7 +150,7 @@ impl SocketlessConnection {
                 route_key: route_key.as_deref(),
                 is_mqtt: true,
                 started: tokio::time::Instant::now(),
-                progress: Progress::default(),
+                state: Mutex::default(),
             };
             match BrokerSearch::new(&joining).run(client_end.clone()).await {
                 Ok(FoundBroker { slot, link, answer, .. }) => {

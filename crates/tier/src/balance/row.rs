@@ -6,7 +6,7 @@ use super::ration::Ration;
 use super::silence::Silence;
 use super::{Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
-use crate::joining::standby::STALL_MAX;
+use crate::joining::failover::STALL_MAX;
 
 /// Identifies a row while connections are counted on it, even if other rows come and go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

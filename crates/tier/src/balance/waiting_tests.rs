@@ -8,7 +8,7 @@ use super::{
     SILENT_AFTER, Ticket, Turn, ZoneSettings,
 };
 use crate::event::ConnectFailure;
-use crate::joining::standby::STALL_MAX;
+use crate::joining::failover::STALL_MAX;
 use std::time::{Duration, Instant};
 
 struct Pending {

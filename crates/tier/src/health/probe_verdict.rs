@@ -14,7 +14,7 @@ pub struct Thresholds {
     pub rise: u32,
     /// Failed probes that make an up endpoint down, at least 1.
     pub fall: u32,
-    /// See [`restart_time`](crate::joining::standby::restart_time).
+    /// See [`restart_time`](crate::joining::failover::restart_time).
     pub restart_time: Duration,
 }
 

@@ -1,10 +1,11 @@
-//! The way of one client to a broker: how often it is tried, and what its own close means.
+//! The way of one client to a broker. `relay::connect::search` carries these decisions out, and
+//! `balance` chooses each broker.
 //!
-//! Reading order: `attempts` (one client's search), `budget` (the retries of a pool), `departure` (a client that closes before its
-//! CONNACK), `logins` (brokers that cannot keep up). `relay::connect::search` acts on these, and `balance` chooses each broker.
+//! Reading order: `failover` (what follows a failed attempt), `attempts` (the limits of a search),
+//! `client` (a client that closes before its CONNACK), `budget`, `logins`.
 
 pub mod attempts;
 pub mod budget;
-pub mod departure;
+pub mod client;
+pub mod failover;
 pub mod logins;
-pub mod standby;

@@ -2,7 +2,7 @@
 
 use super::comeback::ComebackState;
 use super::dialer::{BrokerAnswer, BrokerVerdict, ClientEnd, FoundBroker, KeepAlive};
-use super::joining::{Joining, Progress};
+use super::joining::Joining;
 use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
 use super::search::BrokerSearch;
 use super::sockets::{SocketDialer, SocketLink};
@@ -14,6 +14,7 @@ use crate::relay::forward::stream::Stream;
 use crate::relay::forward::{JoinedStreams, idle};
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::settings::WithoutBroker;
+use parking_lot::Mutex;
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::task::Poll;
@@ -69,7 +70,7 @@ pub(crate) async fn join(
         route_key: connect_info.and_then(|connect_info| connect_info.route_key.as_deref()),
         is_mqtt: connect_info.is_some(),
         started,
-        progress: Progress::default(),
+        state: Mutex::default(),
     };
     let mut search = BrokerSearch::new(&joining);
     let outcome = search.run(read_until_end(stream, leftover, guard, connect_info)).await;

@@ -1,18 +1,19 @@
-//! A client that looks for a broker of one pool: what its search, its attempts and the reader of its socket share.
+//! A client that looks for a broker of one pool, and what happens if it closes meanwhile.
 
 use super::comeback::ComebackState;
-use super::dialer::Dialer;
+use super::dialer::{ClientEnd, Dialer};
 use crate::relay::connection::{Connection, ConnectionOrigin};
 use crate::wills::Wills;
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
-use tidegate_brokers::pool::{Pool, Settings as PoolSettings, Slot};
+use tidegate_brokers::pool::{Pool, Settings as PoolSettings};
 use tidegate_tier::event::ClientKey;
+use tidegate_tier::joining::client::{ClientState, SearchStage};
+use tidegate_tier::joining::logins::FAILED_AFTER;
 use tokio::time::Instant;
 
 pub(crate) struct Joining<'a, D> {
@@ -30,26 +31,91 @@ pub(crate) struct Joining<'a, D> {
     pub(crate) route_key: Option<&'a [u8]>,
     /// `false` on a `tcp` listener.
     pub(crate) is_mqtt: bool,
-    /// When its CONNECT was read.
+    /// When the client's CONNECT was read.
     pub(crate) started: Instant,
-    pub(crate) progress: Progress,
+    /// Never contended: the search and the reader of the client run in one task.
+    pub(crate) state: Mutex<JoinState>,
+}
+
+/// The search sets `stage`, and [`Joining::client_gone`] sets the rest.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct JoinState {
+    pub(super) stage: SearchStage,
+    pub(super) client: ClientState,
+    /// The client's close has counted as a failed login, so the broker's answer does not count.
+    pub(super) is_login_counted: bool,
 }
 
 impl<D: Dialer> Joining<'_, D> {
-    pub(super) fn has_client_ended(&self) -> bool {
-        self.progress.has_ended.load(Relaxed)
+    pub(super) fn client(&self) -> ClientState {
+        self.state.lock().client
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.client() == ClientState::Connected
+    }
+
+    /// Moves on to `stage`, and returns the state before that.
+    pub(super) fn enter(&self, stage: SearchStage) -> JoinState {
+        let mut current = self.state.lock();
+        JoinState { stage: std::mem::replace(&mut current.stage, stage), ..*current }
+    }
+
+    /// Follows the client from its close, which is `end`. Returns when it waits no longer.
+    pub(super) async fn client_gone(&self, end: impl Future<Output = ClientEnd>) {
+        let end = end.await;
+        let closed_at = Instant::now();
+        let client = self.record_close(end, closed_at);
+        if matches!(client, ClientState::GivenUp { .. }) {
+            // The search has been polled before this future, and has to see the new state.
+            let wake = poll_fn(|task| {
+                task.waker().wake_by_ref();
+                Poll::Ready(())
+            });
+            wake.await;
+        }
+        loop {
+            // Time in a queue of ours does not count.
+            let from = self.connect_sent_at().map_or_else(Instant::now, |at| at.max(closed_at));
+            let until = from + client.patience(self.join_timeout);
+            if until <= Instant::now() {
+                return;
+            }
+            self.dialer.sleep_until(until).await;
+        }
+    }
+
+    fn record_close(&self, end: ClientEnd, now: Instant) -> ClientState {
+        let waited = self.connect_sent_at().map_or(Duration::ZERO, |sent_at| now - sent_at);
+        self.pool.record_failed_login(waited);
+        let mut state = self.state.lock();
+        state.is_login_counted = waited > FAILED_AFTER;
+        state.client = match end {
+            ClientEnd::Reset => ClientState::Gone,
+            ClientEnd::Closed(early) => ClientState::closed(early, now - self.started, state.stage),
+        };
+        state.client
+    }
+
+    fn connect_sent_at(&self) -> Option<Instant> {
+        match self.state.lock().stage {
+            SearchStage::AwaitingConnack(sent_at) => Some(sent_at.into()),
+            _ => None,
+        }
+    }
+
+    /// Returns when the client has given up, and whether it has sent a DISCONNECT. Needs no waker,
+    /// because [`Self::client_gone`] wakes the task.
+    pub(super) fn given_up(&self) -> impl Future<Output = bool> {
+        poll_fn(|_| match self.client() {
+            ClientState::GivenUp { sent_disconnect } => Poll::Ready(sent_disconnect),
+            _ => Poll::Pending,
+        })
     }
 
     pub(super) fn release_will(&self) -> impl Future<Output = Duration> {
         let sleep_until = |at| self.dialer.sleep_until(at);
         self.comeback.release(self.wills, self.origin, self.connection, sleep_until)
-    }
-
-    /// Tells the pool, once for each request, that the endpoint has not answered.
-    pub(super) fn show_unanswered(&self, slot: &Slot, since: Instant) {
-        if !self.progress.is_shown_unanswered.swap(true, Relaxed) {
-            slot.record_unanswered(since);
-        }
     }
 
     pub(super) fn sleep(&self, span: Duration) -> impl Future<Output = ()> {
@@ -58,31 +124,5 @@ impl<D: Dialer> Joining<'_, D> {
 
     pub(super) fn client_key(&self) -> Option<ClientKey> {
         self.connection.details().client_id.as_deref().and_then(ClientKey::of)
-    }
-}
-
-/// What the search for a broker and the reader of the client know of each other. Both run in one task.
-#[derive(Default)]
-pub(crate) struct Progress {
-    /// The pool's `admission` has let the client in.
-    pub(super) is_admitted: AtomicBool,
-    /// When the CONNECT of the current attempt was sent. `None` before that, and after the broker's answer.
-    pub(super) sent_at: Mutex<Option<Instant>>,
-    /// The pool knows that the current request has no answer.
-    pub(super) is_shown_unanswered: AtomicBool,
-    /// The client has closed its sending side.
-    pub(super) has_ended: AtomicBool,
-    /// It has given up, and a broker has its CONNECT.
-    pub(super) has_given_up: AtomicBool,
-    /// It has done so with a DISCONNECT.
-    pub(super) has_disconnected: AtomicBool,
-    /// Its end has counted as a failed login, so the broker's answer does not count.
-    pub(super) is_login_failed: AtomicBool,
-}
-
-impl Progress {
-    /// Needs no waker, because `departure` wakes the task.
-    pub(super) fn given_up(&self) -> impl Future<Output = ()> {
-        poll_fn(|_| if self.has_given_up.load(Relaxed) { Poll::Ready(()) } else { Poll::Pending })
     }
 }

@@ -9,7 +9,7 @@ use crate::balance::{
     Affinity, PickReason, PickRequest, PickerSettings, Policy, random_two, rendezvous, round_robin,
 };
 use crate::endpoint::EndpointId;
-use crate::joining::standby::Tie;
+use crate::joining::failover::Destination;
 
 /// What decides when affinity does not. One value, so that a pick without zones does not check for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,16 +72,21 @@ impl Picker {
         })
     }
 
-    /// Why the client would rather wait for the endpoint that has just `failed` it than go on. `None` also if it could go nowhere else.
-    pub fn tie_to(&self, failed: EndpointId, request: &PickRequest<'_>) -> Option<Tie> {
+    /// Where the client would go if it left the broker that has `failed` it. `None`: to a broker of
+    /// the same priority, or nowhere.
+    pub fn destination_from(
+        &self,
+        failed: EndpointId,
+        request: &PickRequest<'_>,
+    ) -> Option<Destination> {
         let rows = self.table.listed().iter();
         let own = rows.clone().find(|row| row.id == failed && row.eligibility.is_good())?;
         let others = rows.filter(|row| row.id != failed && row.evaluate(request.excluded).is_ok());
         if self.strict_key(request).is_some() {
-            return (others.count() > 0).then_some(Tie::Session);
+            return (others.count() > 0).then_some(Destination::WithoutSession);
         }
         let next = others.filter(|row| row.eligibility.is_good()).map(Row::priority).min()?;
-        (next > own.priority()).then_some(Tie::Priority)
+        (next > own.priority()).then_some(Destination::Backup)
     }
 
     fn strict_key(&self, request: &PickRequest<'_>) -> Option<(u64, PickReason)> {

@@ -243,7 +243,7 @@ impl PoolState {
         has_changed || self.is_any_rising
     }
 
-    /// Whether clients would wait for it, and not go to another broker: see [`crate::joining::standby`].
+    /// Whether clients would wait for it, and not go to another broker: see [`crate::joining::failover`].
     fn is_waited_for(&self, candidate: &Candidate) -> bool {
         let Target { id, priority, .. } = candidate.view.target;
         let others = self.candidates.values().filter(|other| {

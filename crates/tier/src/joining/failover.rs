@@ -1,0 +1,156 @@
+//! Failover: whether a client may leave the broker that has failed it. [`next_step`] decides.
+//!
+//! A CONNACK that accepts the client or denies its login needs no decision: the client gets it.
+
+use crate::event::ConnectFailure;
+use std::time::Duration;
+
+/// A later answer says little about its broker, because the cause of the wait may be common to
+/// all: an authentication backend that was down, or a hung node that held the cluster's locks.
+pub const PROMPT: Duration = Duration::from_secs(1);
+
+/// The pause before a client connects to the same broker again.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// A broker that answers no CONNECT keeps its new clients for this long.
+pub const STALL_MAX: Duration = Duration::from_secs(30);
+
+/// How an attempt at one broker has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AttemptEnd {
+    /// The broker's host has refused the TCP connection.
+    TcpRefused,
+    /// The TCP connect, or the TLS or WebSocket handshake, has timed out.
+    ConnectTimeout,
+    /// The broker has closed without reading: it is full, or restarts behind a proxy.
+    ClosedUnread,
+    /// TLS has failed, the port does not speak MQTT, or this host lacks a resource.
+    SetupFailed,
+    /// The broker has reset the connection after the CONNECT, as in a crash.
+    Reset,
+    /// The broker has answered "busy", "unavailable" or the like, or read the CONNECT and closed.
+    BrokerBusy,
+    /// The broker has refused or closed more than [`PROMPT`] after the CONNECT.
+    LateRefusal,
+    /// No CONNACK has come within `connack_timeout`, or within five minutes if that is not set.
+    NoConnack,
+    /// The client has given up, and the broker has closed in turn.
+    ClientLeft,
+}
+
+impl AttemptEnd {
+    /// Classifies a failure that came before the CONNECT was sent.
+    pub const fn before_connect(failure: ConnectFailure) -> Self {
+        match failure {
+            ConnectFailure::Refused => Self::TcpRefused,
+            ConnectFailure::DialTimeout | ConnectFailure::ConnackTimeout => Self::ConnectTimeout,
+            ConnectFailure::ClosedUnread => Self::ClosedUnread,
+            _ => Self::SetupFailed,
+        }
+    }
+
+    /// Classifies a failure that came this long `after` the CONNECT.
+    pub fn after_connect(failure: ConnectFailure, is_orderly_close: bool, after: Duration) -> Self {
+        match failure {
+            _ if after > PROMPT && failure.may_be_limit() => Self::LateRefusal,
+            ConnectFailure::ClosedBeforeConnack if !is_orderly_close => Self::Reset,
+            _ if failure.is_refusal() => Self::BrokerBusy,
+            _ => Self::before_connect(failure),
+        }
+    }
+}
+
+/// Where a client would go if it left its broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destination {
+    /// To a broker of the same priority, if there is one. That costs the client nothing.
+    SamePriority,
+    /// To a backup, which may share no messages with the main brokers. The client would stay there.
+    Backup,
+    /// With strict affinity: to a broker that does not have its session.
+    WithoutSession,
+}
+
+/// What is known when an attempt has failed.
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub struct Situation {
+    /// Where the client could go.
+    pub destination: Destination,
+    /// For how long the client has searched.
+    pub unreachable_for: Duration,
+    /// The pool's [`restart_time`]: 3.5 s by default.
+    pub restart_time: Duration,
+    /// The listener's `join_timeout`: 20 s by default.
+    pub join_timeout: Duration,
+    /// The pool has a `connack_timeout`. By default it has none.
+    pub has_connack_timeout: bool,
+    /// The pool's [retry budget](super::budget) allows a second login.
+    pub has_retry_budget: bool,
+    /// This was the client's first attempt.
+    pub is_first_attempt: bool,
+    /// Another broker has refused the client before.
+    pub was_refused: bool,
+}
+
+/// What happens to the client. `attempts_max` and `join_timeout` can end its search sooner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NextStep {
+    /// The client connects again after [`RETRY_PAUSE`], to the same broker unless that is down.
+    RetrySameBroker,
+    /// The client goes to the [`Destination`].
+    TryAnotherBroker,
+    /// The same, but the next broker that reads the CONNECT is the last.
+    TryOneMoreBroker,
+    /// The client gets the broker's refusal, or is closed.
+    EndSearch,
+}
+
+/// Decides what follows a failed attempt.
+pub fn next_step(end: AttemptEnd, situation: &Situation) -> NextStep {
+    use AttemptEnd::{BrokerBusy, ClosedUnread, ConnectTimeout, Reset, TcpRefused};
+    use Destination::{SamePriority, WithoutSession};
+    let Situation { destination, unreachable_for, was_refused, .. } = *situation;
+    // The wait has a limit, because the health checks may not see what fails.
+    let may_wait =
+        destination != SamePriority && !was_refused && unreachable_for < situation.join_timeout / 2;
+    let may_be_restart = destination == WithoutSession || unreachable_for < situation.restart_time;
+    match end {
+        // No broker has read the CONNECT, so another attempt costs no login.
+        TcpRefused | ConnectTimeout if may_wait => NextStep::RetrySameBroker,
+        ClosedUnread if may_wait && may_be_restart => NextStep::RetrySameBroker,
+        TcpRefused | ConnectTimeout | ClosedUnread | AttemptEnd::SetupFailed => {
+            NextStep::TryAnotherBroker
+        }
+
+        // A broker that crashes resets the connections in its listen queue.
+        Reset if destination != SamePriority && situation.is_first_attempt => {
+            NextStep::RetrySameBroker
+        }
+        // The broker may be full, or the client may be over a quota on every node. One more broker
+        // tells these apart. Further logins would make EMQX ban the device for flapping.
+        Reset | BrokerBusy
+            if destination != WithoutSession && !was_refused && situation.has_retry_budget =>
+        {
+            NextStep::TryOneMoreBroker
+        }
+        // The broker may still accept the client, and then take over its session at the next one.
+        // So only an operator can ask for this failover.
+        AttemptEnd::NoConnack if situation.has_connack_timeout && !was_refused => {
+            NextStep::TryAnotherBroker
+        }
+        // Late refusals come in lumps, when a hung authentication backend restarts. Their retries
+        // would go by counts that are full of doomed logins, and leave the brokers uneven.
+        _ => NextStep::EndSearch,
+    }
+}
+
+/// How long a broker may take to restart before its clients go to a backup: a little less than
+/// HAProxy takes for `fall` checks, which leaves time for [`RETRY_PAUSE`], and 10 s at most.
+pub fn restart_time(interval: Duration, fall: u32) -> Duration {
+    Duration::from_secs(10).min(interval * fall.saturating_sub(1) * 7 / 8)
+}
+
+#[cfg(test)]
+#[path = "failover_tests.rs"]
+mod tests;

@@ -1,0 +1,122 @@
+//! The table of docs/failover.md, and its limits.
+
+use super::*;
+use AttemptEnd::{
+    BrokerBusy, ClientLeft, ClosedUnread, ConnectTimeout, LateRefusal, NoConnack, Reset,
+    SetupFailed, TcpRefused,
+};
+use Destination::{Backup, SamePriority, WithoutSession};
+use NextStep::{
+    EndSearch as End, RetrySameBroker as Same, TryAnotherBroker as Another,
+    TryOneMoreBroker as OneMore,
+};
+
+const DESTINATIONS: [Destination; 3] = [SamePriority, Backup, WithoutSession];
+
+/// A client's first attempt with default settings.
+fn first_attempt() -> Situation {
+    Situation {
+        destination: SamePriority,
+        unreachable_for: Duration::ZERO,
+        restart_time: restart_time(Duration::from_secs(2), 3),
+        join_timeout: Duration::from_secs(20),
+        has_connack_timeout: false,
+        has_retry_budget: true,
+        is_first_attempt: true,
+        was_refused: false,
+    }
+}
+
+/// Each row has the steps for [`DESTINATIONS`].
+#[track_caller]
+fn check(situation: Situation, table: &[(AttemptEnd, [NextStep; 3])]) {
+    for (end, expected) in table {
+        let steps = DESTINATIONS
+            .map(|destination| next_step(*end, &Situation { destination, ..situation }));
+        assert_eq!(steps, *expected, "{end:?}");
+    }
+}
+
+fn later_attempt(unreachable_ms: u64) -> Situation {
+    let unreachable_for = Duration::from_millis(unreachable_ms);
+    Situation { unreachable_for, is_first_attempt: false, ..first_attempt() }
+}
+
+#[test]
+fn the_first_failure_moves_a_client_only_if_that_costs_it_nothing_or_the_broker_is_busy() {
+    check(
+        first_attempt(),
+        &[
+            (TcpRefused, [Another, Same, Same]),
+            (ConnectTimeout, [Another, Same, Same]),
+            (ClosedUnread, [Another, Same, Same]),
+            (SetupFailed, [Another, Another, Another]),
+            (Reset, [OneMore, Same, Same]),
+            (BrokerBusy, [OneMore, OneMore, End]),
+            (LateRefusal, [End, End, End]),
+            (NoConnack, [End, End, End]),
+            (ClientLeft, [End, End, End]),
+        ],
+    );
+}
+
+#[test]
+fn the_wait_for_a_restart_ends() {
+    check(later_attempt(3499), &[(ClosedUnread, [Another, Same, Same])]);
+    check(later_attempt(3500), &[(ClosedUnread, [Another, Another, Same])]);
+    check(
+        later_attempt(9999),
+        &[
+            (TcpRefused, [Another, Same, Same]),
+            (ConnectTimeout, [Another, Same, Same]),
+            (Reset, [OneMore, OneMore, End]),
+        ],
+    );
+    check(
+        later_attempt(10_000),
+        &[
+            (TcpRefused, [Another, Another, Another]),
+            (ConnectTimeout, [Another, Another, Another]),
+            (ClosedUnread, [Another, Another, Another]),
+        ],
+    );
+}
+
+#[test]
+fn a_refused_client_gets_one_more_login_at_most_and_only_within_the_budget() {
+    let refused = Situation { was_refused: true, has_connack_timeout: true, ..later_attempt(0) };
+    for destination in [SamePriority, Backup] {
+        let situation = Situation { destination, ..refused };
+        for end in [Reset, BrokerBusy, LateRefusal, NoConnack] {
+            assert_eq!(next_step(end, &situation), End, "{end:?}");
+        }
+        for end in [TcpRefused, ConnectTimeout, ClosedUnread, SetupFailed] {
+            assert_eq!(next_step(end, &situation), Another, "{end:?}");
+        }
+    }
+    check(Situation { has_retry_budget: false, ..first_attempt() }, &[(BrokerBusy, [End; 3])]);
+}
+
+#[test]
+fn a_connack_timeout_moves_every_client() {
+    check(Situation { has_connack_timeout: true, ..first_attempt() }, &[(NoConnack, [Another; 3])]);
+}
+
+#[test]
+fn a_failure_after_the_connect_is_classified_by_its_kind_and_its_time() {
+    use ConnectFailure::{ClosedBeforeConnack, ConnackUnavailable, NotMqtt};
+    for (failure, is_orderly_close, after_ms, expected) in [
+        (ConnackUnavailable(0x89), false, 1000, BrokerBusy),
+        (ConnackUnavailable(0x89), false, 1001, LateRefusal),
+        (ClosedBeforeConnack, true, 0, BrokerBusy),
+        (ClosedBeforeConnack, false, 0, Reset),
+        (ClosedBeforeConnack, false, 1001, LateRefusal),
+        (ConnectFailure::ClosedUnread, false, 0, ClosedUnread),
+        (ConnectFailure::ClosedUnread, false, 1001, LateRefusal),
+        (NotMqtt(b'H'), false, 1001, SetupFailed),
+    ] {
+        let after = Duration::from_millis(after_ms);
+        let end = AttemptEnd::after_connect(failure, is_orderly_close, after);
+        assert_eq!(end, expected, "{failure} after {after_ms} ms");
+    }
+}
