@@ -5,7 +5,7 @@
 //! Reading order: `row`, `table`, `silence` and `ration` (eligibility); `backlog` and `queue` (clients that wait for their turn);
 //! `peers` (their records); `least_connections`, the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers near endpoints;
 //! `join_pace` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections
-//! that exist, `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
+//! that exist, `ledger` and `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
 
 mod answer_times;
 mod backlog;
@@ -16,6 +16,7 @@ mod claims;
 mod degraded;
 mod join_pace;
 mod least_connections;
+mod ledger;
 pub mod level;
 mod peers;
 mod picker;
@@ -48,11 +49,11 @@ mod zone;
 
 pub use answer_times::AnswerTimes;
 pub use claims::ClaimedClients;
+pub use ledger::EndpointTraffic;
 pub use picker::{Pick, PickContext, Picker};
 pub use queue::{Ticket, Turn};
 pub use row::SlotKey;
 pub use silence::SILENT_AFTER;
-pub use table::EndpointTraffic;
 pub use zone::ZoneSettings;
 
 use crate::endpoint::{BrokerName, EndpointId};

@@ -7,11 +7,12 @@ mod choice;
 
 use super::claims::{ClaimedClients, DueClaim};
 use super::least_connections::{Arrival, Candidates, Choice, LeastConnections};
+use super::ledger::EndpointTraffic;
 use super::peers::{Activity, Peer, Peers};
 use super::queue::{Ticket, Turn};
 use super::rate::Rate;
 use super::row::{INELIGIBLE, Row, SILENT, SlotKey};
-use super::table::{EndpointTraffic, RowTable};
+use super::table::RowTable;
 use super::unevenness::Unevenness;
 use super::zone::OwnZone;
 use super::{
