@@ -381,8 +381,10 @@ async fn level_gets_past_a_half_open_broker_at_the_first_call() {
     make_half_open(&tier, &brokers[1]).await;
     let (is_ok, output) = run_cli(&tier, 0, &["level"]);
     assert!(is_ok && output.contains("10 connections are being closed"), "{output}");
-    wait::until("they are level", || brokers.iter().all(|broker| broker.open() == 10)).await;
-    assert_eq!(fleet.closed(), 10);
+    // After its failed logins, the broker has only every second turn until it accepts a client. So
+    // the first client may return to the other one.
+    let is_level = || matches!(brokers.each_ref().map(FakeBroker::open), [10, 10] | [11, 9]);
+    wait::until("they are level", || fleet.closed() == 10 && is_level()).await;
 }
 
 #[tokio::test]

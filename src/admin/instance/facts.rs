@@ -14,6 +14,7 @@ use tidegate_runtime::close_reason::{ByReason, CloseReason};
 use tidegate_tier::balance::SILENT_AFTER;
 use tidegate_tier::event::{ConnectFailure, without_proxy_hint};
 use tidegate_tier::health::snapshot::FailureStreak;
+use tidegate_tier::health::unserved::FAILURE_COUNTS_FOR;
 use tidegate_tier::members::incompatible::Incompatibility;
 use tidegate_tier::members::roster::SeedState;
 use tidegate_tier::members::view::{Member, MemberState};
@@ -279,6 +280,8 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
             is_drained: view.drain,
             is_full: max.is_some_and(|max| report.cluster >= max.into()),
             is_silent,
+            fails_logins: (report.traffic.logins_failed_at)
+                .is_some_and(|at| seconds_since(at) < FAILURE_COUNTS_FOR.as_secs()),
             connections: report.cluster,
             failing: failing.or_else(|| {
                 hangs.then(|| client_failures(view.since, ConnectFailure::ConnackTimeout))

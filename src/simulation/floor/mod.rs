@@ -9,7 +9,7 @@ mod scenario;
 mod spread;
 
 use super::devices::Device;
-use super::logins::{Conduct, Refusal, is_over_quota};
+use super::logins::{Conduct, NOT_AUTHORIZED, Refusal, is_over_quota};
 use super::seeds::Seeds;
 use super::threads::{Ms, sleep_ms};
 use super::world::{Balancer, Setup};
@@ -203,6 +203,21 @@ fn brokers_that_all_refuse_most_logins_by_chance_stay_level() {
         Comparison::of(&Scenario::example(3, conduct, Fleet::Steady(5)), Balancer::Tier);
     assert!(tier.greatest_spread.whole <= 10, "{tier:?}");
     assert!(tier.waited_s < plain_waited_s * 0.6, "{tier:?} {plain_waited_s}");
+}
+
+/// The faulty broker is the emptiest, and the devices give up after 3 s.
+#[test]
+fn devices_get_in_beside_a_broker_that_denies_everyone_or_whose_logins_hang() {
+    let denies = Some((100, Refusal::Connack(NOT_AUTHORIZED)));
+    for conduct in [
+        Conduct { refuses_devices: denies, ..Conduct::default() },
+        Conduct { ignores: 100, drops_abandoned: true, ..Conduct::default() },
+    ] {
+        let scenario = Scenario::example(1, conduct, Fleet::Steady(3));
+        let Comparison { outcome: tier, plain_waited_s, .. } =
+            Comparison::of(&scenario, Balancer::Tier);
+        assert!(tier.waited_s < plain_waited_s / 2.0, "{tier:?} {plain_waited_s}");
+    }
 }
 
 /// As EMQX does when its authenticator times out. The clients are patient, so none gives up.

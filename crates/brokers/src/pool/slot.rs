@@ -71,11 +71,13 @@ impl Slot {
         self.pick_context
     }
 
-    /// The broker accepted the client after this time. A second call changes nothing.
-    pub fn answered(&mut self, latency: Duration) {
+    /// The broker has accepted the client or denied its login, after this time.
+    pub fn answered(&mut self, latency: Duration, is_accepted: bool, now: Instant) {
         let is_new = self.mark_established();
-        let now = now();
         let mut picker = self.pool.picker.lock();
+        if is_accepted {
+            picker.record_session(self.key);
+        }
         picker.record_latency(self.key, latency, now);
         let (endpoint, is_calm) = (picker.endpoint(self.key), picker.is_calm());
         if is_new {
@@ -148,6 +150,11 @@ impl Slot {
         self.count_overdue();
         let event = PoolEvent::ConnectSuspected(self.endpoint(), ConnectFailure::ConnackTimeout);
         self.pool.send_event(event);
+    }
+
+    /// The login has ended without a session: refused, denied, closed or given up.
+    pub fn record_failed_login(&self) {
+        self.pool.picker.lock().record_failed_login(self.key, now());
     }
 
     /// The broker has refused the client promptly, so the retries of other clients pass it over.

@@ -17,6 +17,8 @@ pub(super) struct Ledger {
     pub(super) has_refused: bool,
     /// When the last CONNECT was sent that it has left unanswered.
     pub(super) unanswered_at: Option<Instant>,
+    /// When a login last failed there.
+    pub(super) login_failed_at: Option<Instant>,
 }
 
 /// What the picker counted on one endpoint.
@@ -50,6 +52,8 @@ pub struct EndpointTraffic {
     pub answer_times: AnswerTimes,
     /// When a connection was last established.
     pub last_success: Option<Instant>,
+    /// When a login last failed there, if they all do while the other endpoints accept clients.
+    pub logins_failed_at: Option<Instant>,
 }
 
 impl EndpointTraffic {
@@ -70,6 +74,7 @@ impl EndpointTraffic {
             failures_in_row: 0,
             answer_times: AnswerTimes::default(),
             last_success: None,
+            logins_failed_at: None,
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! [`Picker`] combines this instance's own connection counts, which are exact, the peers' last records, and one policy.
 //!
-//! Reading order: `row`, `table`, `silence` and `ration` (eligibility); `backlog` and `queue` (clients that wait for their turn);
+//! Reading order: `row`, `table`, `silence`, `failed_logins` and `ration` (eligibility); `backlog` and `queue` (clients that wait for their turn);
 //! `peers` (their records); `least_connections`, the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers near endpoints;
 //! `join_pace` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections
 //! that exist, `ledger` and `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
@@ -14,6 +14,7 @@ mod claims;
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 #[expect(clippy::similar_names, reason = "what a picker picked")]
 mod degraded;
+mod failed_logins;
 mod join_pace;
 mod least_connections;
 mod ledger;

@@ -1,6 +1,6 @@
 //! Limits an endpoint to a part of its share of the new clients. This is all that a guess about a broker may do.
 //!
-//! Slowness and silence each set a part, and the smaller one applies. An endpoint that was slow gets twice its share while it catches up.
+//! Slowness, silence and failed logins each set a part, and the smallest one applies. An endpoint that was slow gets twice its share while it catches up.
 
 use super::Eligibility;
 
@@ -14,13 +14,16 @@ const CREDIT_MAX: f64 = 2.0;
 pub(super) struct Ration {
     for_slowness: Option<f64>,
     for_silence: Option<f64>,
+    for_failed_logins: Option<f64>,
     /// Dispatches that it may get; every dispatch of the pool adds to it.
     credit: f64,
 }
 
 impl Ration {
     pub(super) const fn applies(&self) -> bool {
-        self.for_slowness.is_some() || self.for_silence.is_some()
+        self.for_slowness.is_some()
+            || self.for_silence.is_some()
+            || self.for_failed_logins.is_some()
     }
 
     pub(super) fn is_spent(&self) -> bool {
@@ -43,13 +46,27 @@ impl Ration {
         self.for_silence = part;
     }
 
-    /// The pool has dispatched a client, of which `share` is this endpoint's. In a burst, its past says nothing about the load.
+    /// The limit begins without credit, too.
+    pub(super) fn follow_failed_logins(&mut self, is_limited: bool) {
+        if is_limited && !self.applies() {
+            self.credit = 0.0;
+        }
+        self.for_failed_logins = is_limited.then_some(1.0);
+    }
+
+    /// The pool has dispatched a client, of which `share` is this endpoint's.
     pub(super) fn earn(&mut self, share: f64, is_burst: bool, has_caught_up: bool) {
-        let Some(part) = self.for_slowness.into_iter().chain(self.for_silence).reduce(f64::min)
-        else {
+        let parts = [self.for_slowness, self.for_silence, self.for_failed_logins];
+        let Some(part) = parts.into_iter().flatten().reduce(f64::min) else {
             return;
         };
-        let earned = if is_burst { 1.0 - self.credit.min(1.0) } else { part * share };
+        // In a burst, the past of a slow or silent endpoint says nothing about its load. One that
+        // fails logins keeps its limit: it has few waiting clients because it turns them away.
+        let earned = match (is_burst, self.for_failed_logins) {
+            (true, None) => 1.0 - self.credit.min(1.0),
+            (true, Some(limit)) => limit * share,
+            (false, _) => part * share,
+        };
         self.credit = (self.credit + earned).min(CREDIT_MAX);
         if part >= CATCHING_UP && has_caught_up {
             *self = Self::default();

@@ -1,6 +1,7 @@
 //! One endpoint as the picker sees it: its connections, and whether it is eligible. `backlog` says whether its clients have to wait.
 
 use super::backlog::EndpointBacklog;
+use super::failed_logins::FailedLogins;
 use super::rate::Rate;
 use super::ration::Ration;
 use super::silence::Silence;
@@ -63,6 +64,7 @@ pub(super) struct Row {
     pub(super) hash: u64,
     /// Failed attempts since the last success.
     pub(super) failure_streak: u32,
+    pub(super) failed_logins: FailedLogins,
     pub(super) ration: Ration,
     /// The current precedence. [`Row::update_precedence`] updates it at every change, so that a pick only reads it.
     pub(super) precedence: u32,
@@ -166,6 +168,11 @@ impl Row {
         self.update_precedence();
     }
 
+    pub(super) fn follow_failed_logins(&mut self) {
+        self.ration.follow_failed_logins(self.failed_logins.is_limited());
+        self.update_precedence();
+    }
+
     pub(super) const fn is_silent(&self) -> bool {
         self.backlog.silence.is_silent()
     }
@@ -216,6 +223,7 @@ impl Row {
             turn: 0.0,
             hash: 0,
             failure_streak: 0,
+            failed_logins: FailedLogins::default(),
             ration: Ration::default(),
             precedence: INELIGIBLE,
         }
@@ -242,6 +250,8 @@ impl Row {
         if self.eligibility == Eligibility::Closed {
             // A broker that was down has lost the CONNECTs that it could answer.
             self.backlog.silence = Silence::NONE;
+            self.failed_logins = FailedLogins::default();
+            self.follow_failed_logins();
         }
         if self.eligibility == Eligibility::Closed || was_good && !self.eligibility.is_good() {
             self.backlog.queue.abandon();

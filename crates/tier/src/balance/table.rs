@@ -1,6 +1,7 @@
 //! The picker's rows, one per endpoint: first the listed ones sorted by id, then vanished ones that still hold connections.
 
 use super::backlog::EndpointBacklog;
+use super::failed_logins::PoolLogins;
 use super::join_pace::{self, JoinRate};
 use super::ledger::{EndpointTraffic, Ledger};
 use super::queue::{Ticket, Turn};
@@ -38,6 +39,7 @@ pub(super) struct RowTable {
     own_sum: u64,
     /// Whether any endpoint gets only a part of its share.
     has_parts: bool,
+    logins: PoolLogins,
     next_ticket: u64,
     queued: u32,
 }
@@ -244,6 +246,25 @@ impl RowTable {
     pub(super) fn record_failure(&mut self, key: SlotKey) {
         let row = self.row_mut(key);
         row.failure_streak = row.failure_streak.saturating_add(1);
+    }
+
+    /// A login has ended without a session.
+    pub(super) fn record_failed_login(&mut self, key: SlotKey, now: Instant) {
+        self.ledger_mut(key).login_failed_at = Some(now);
+        let row = &mut self.rows[self.row_of[key.0 as usize]];
+        row.failed_logins.record_failure(&mut self.logins);
+        row.follow_failed_logins();
+        self.has_parts |= row.ration.applies();
+    }
+
+    /// A login has led to a session.
+    pub(super) fn record_session(&mut self, key: SlotKey) {
+        let row = &mut self.rows[self.row_of[key.0 as usize]];
+        let was_limited = row.failed_logins.is_limited();
+        row.failed_logins.record_session(&mut self.logins);
+        if was_limited {
+            row.follow_failed_logins();
+        }
     }
 
     /// An endpoint has accepted or refused a client.
@@ -461,6 +482,8 @@ impl RowTable {
                 failures_total: ledger.failures_total,
                 failures_in_row: row.failure_streak,
                 last_success: ledger.last_success,
+                logins_failed_at: (ledger.login_failed_at)
+                    .filter(|_| row.failed_logins.is_own_fault(&self.logins)),
                 answer_times: ledger.answer_times,
             }
         }));

@@ -22,7 +22,7 @@ const _: () = assert!(OVERLAP_MIN.as_millis() < REJECTION_DELAY.as_millis());
 const WAITS_FOR: Duration = Duration::from_secs(1);
 
 /// How long a failure counts. Common clients try again within this time.
-const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(60);
+pub const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(60);
 
 /// The latest requests are enough: among many, two clients are soon found.
 const ENTRIES_MAX: usize = 32;

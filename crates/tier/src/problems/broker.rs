@@ -131,6 +131,11 @@ impl<'b> TierBroker<'b> {
         self.fault(|view| self.failure_reason(view))
     }
 
+    pub(super) fn fails_logins(&'b self) -> Option<BrokerFault<'b>> {
+        let why = "clients are denied, refused or give up there, while other brokers accept them";
+        self.fault(|view| view.fails_logins.then(|| why.to_owned()))
+    }
+
     pub(super) fn starting(&'b self) -> Option<BrokerFault<'b>> {
         self.fault(|view| (view.failure == Some(FailureKind::ApiClosed)).then(|| view.why.clone()))
     }

@@ -119,12 +119,13 @@ impl<'f> TierPool<'f> {
     }
 
     /// What is wrong with the brokers that are not down. Each is named for its first fault only.
-    fn weaknesses(&self) -> [Option<Problem>; 4] {
+    fn weaknesses(&self) -> [Option<Problem>; 5] {
         let mut rest: Vec<_> = self.in_use().filter(|broker| broker.down().is_none()).collect();
         let full = take_faults(&mut rest, TierBroker::at_limit);
         let fails = take_faults(&mut rest, TierBroker::fails);
         let starting = take_faults(&mut rest, TierBroker::starting);
         let slow = take_faults(&mut rest, TierBroker::slow);
+        let logins = take_faults(&mut rest, TierBroker::fails_logins);
         [
             grouped(
                 (ProblemCause::BrokerFull, Severity::Warn),
@@ -149,6 +150,12 @@ impl<'f> TierPool<'f> {
                 &slow,
                 ("is slow", "are slow"),
                 "look at the load, and at what checks the logins",
+            ),
+            grouped(
+                (ProblemCause::BrokerFails, Severity::Warn),
+                &logins,
+                ("accepts no login", "accept no login"),
+                "look at its log, and at its authentication backend; it still gets its even turn of new clients, which `tidegate drain` ends",
             ),
         ]
     }
@@ -321,7 +328,7 @@ impl<'f> TierPool<'f> {
         by_weight.find(|proof| proofs.contains(proof)).unwrap_or(SettingsProof::Untried)
     }
 
-    /// Least connections sends every new client to a broker that refuses them all, so one such broker stops the pool, too.
+    /// No broker accepts clients that were served before.
     fn logins_refused(&self) -> Option<Problem> {
         let accepted_ago_ms = self.views.iter().filter_map(|(_, pool)| pool.accepted_ago_ms).min();
         let accepted_ago_ms = accepted_ago_ms.unwrap_or(u64::MAX);

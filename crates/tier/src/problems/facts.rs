@@ -96,6 +96,8 @@ pub struct BrokerCondition {
     pub is_full: bool,
     /// It leaves its clients unanswered at present, and accepts no probe's login.
     pub is_silent: bool,
+    /// Its logins keep failing, while the other brokers accept clients.
+    pub fails_logins: bool,
     /// Its connections over the tier.
     pub connections: u64,
     /// The last clients have all failed on it.

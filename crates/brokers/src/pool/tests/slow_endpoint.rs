@@ -8,7 +8,11 @@ async fn a_burst_is_level_right_after_an_endpoint_was_slow_at_four_clients_a_sec
     let mut slots = Vec::new();
     for _ in 0..120 {
         let mut slot = fixture.pick().unwrap();
-        slot.answered(Duration::from_millis(if slot.endpoint() == id(3) { 2000 } else { 5 }));
+        slot.answered(
+            Duration::from_millis(if slot.endpoint() == id(3) { 2000 } else { 5 }),
+            true,
+            tidegate_runtime::clock::now(),
+        );
         slots.push(slot);
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
@@ -16,7 +20,7 @@ async fn a_burst_is_level_right_after_an_endpoint_was_slow_at_four_clients_a_sec
     // The burst ends before the next evaluation is due.
     for _ in 0..300 {
         let mut slot = fixture.pick().unwrap();
-        slot.answered(Duration::from_millis(5));
+        slot.answered(Duration::from_millis(5), true, tidegate_runtime::clock::now());
         slots.push(slot);
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

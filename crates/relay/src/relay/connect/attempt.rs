@@ -4,7 +4,7 @@
 //! stays where it is, as behind a plain proxy, unless an operator has set `connack_timeout`.
 
 use super::comeback::report_unserved;
-use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, Dialer};
+use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, Dialer};
 use super::joining::Joining;
 use crate::relay::connection::AwaitedBroker;
 use std::pin::pin;
@@ -40,12 +40,8 @@ impl<L: BrokerLink> SearchLimits<L> {
 }
 
 pub(super) enum Outcome<L> {
-    /// `latency` is without the time for the release of a held will.
-    Answered {
-        link: L,
-        answer: BrokerAnswer,
-        latency: Duration,
-    },
+    /// With the time of the answer, and its latency without the release of a held will.
+    Answered(L, BrokerAnswer, Instant, Duration),
     Failed(AttemptEnd, AttemptFailure),
 }
 
@@ -84,16 +80,14 @@ impl<D: Dialer> Attempt<'_, D> {
                 return Outcome::Failed(AttemptEnd::ClientLeft, failure.kind.into());
             }
             _ if state.is_login_counted => {}
-            Ok(BrokerAnswer { verdict: BrokerVerdict::Accepted, .. }) => {
-                pool.record_login(answered_at.into_std());
-            }
+            Ok(answer) if answer.is_accepted() => pool.record_login(answered_at.into_std()),
             Err(failure) if !failure.kind.is_refusal() => {}
             Ok(_) | Err(_) => pool.record_failed_login(answered_at - sent_at),
         }
         match answer {
             Ok(answer) => {
                 let latency = (answered_at - self.started).saturating_sub(waited);
-                Outcome::Answered { link, answer, latency }
+                Outcome::Answered(link, answer, answered_at, latency)
             }
             Err(failure) => {
                 let after = answered_at - sent_at;
@@ -146,6 +140,10 @@ impl<D: Dialer> Attempt<'_, D> {
             tokio::select! {
                 biased;
                 answer = self.joining.dialer.exchange(open.link) => {
+                    let is_accepted = answer.as_ref().is_ok_and(BrokerAnswer::is_accepted);
+                    if !is_accepted && open.state == RequestState::Sent {
+                        self.slot.record_failed_login();
+                    }
                     open.state = RequestState::Answered;
                     return Some(answer);
                 }
@@ -248,6 +246,7 @@ impl<'a, D: Dialer> OpenRequest<'a, D> {
             self.link.cancel_will();
         }
         self.link.close_sending();
+        self.attempt.slot.record_failed_login();
         self.state = RequestState::Ended;
     }
 }

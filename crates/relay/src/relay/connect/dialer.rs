@@ -87,6 +87,12 @@ pub struct BrokerAnswer {
     pub keep_alive: KeepAlive,
 }
 
+impl BrokerAnswer {
+    pub(super) fn is_accepted(&self) -> bool {
+        self.verdict == BrokerVerdict::Accepted
+    }
+}
+
 /// A broker that has answered the client.
 pub(crate) struct FoundBroker<L> {
     pub(crate) slot: Slot,

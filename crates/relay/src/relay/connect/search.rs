@@ -233,8 +233,8 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         let outcome = attempt.run(&mut self.limits).await;
         let (mut slot, _) = self.current.take().expect("no other function takes it meanwhile");
         match outcome {
-            Outcome::Answered { link, answer, latency } => {
-                slot.answered(latency);
+            Outcome::Answered(link, answer, answered_at, latency) => {
+                slot.answered(latency, answer.is_accepted(), answered_at.into_std());
                 match answer.verdict {
                     BrokerVerdict::Refused(code) => self.refusals.code = Some(code),
                     _ if latency <= PROMPT => self.suspects.drain(..).for_each(Suspicion::confirm),

@@ -337,6 +337,18 @@ impl Picker {
         }
     }
 
+    /// A login has ended without a session, in whatever way. With affinity, that changes nothing.
+    pub fn record_failed_login(&mut self, key: SlotKey, now: Instant) {
+        if self.settings.affinity == Affinity::None && self.strategy != Strategy::SourceHash {
+            self.table.record_failed_login(key, now);
+        }
+    }
+
+    /// The endpoint has accepted a login.
+    pub fn record_session(&mut self, key: SlotKey) {
+        self.table.record_session(key);
+    }
+
     /// The endpoint has refused a client promptly.
     pub fn mark_refusal(&mut self, key: SlotKey) {
         self.table.ledger_mut(key).has_refused = true;

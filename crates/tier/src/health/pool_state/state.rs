@@ -21,6 +21,7 @@
 //! | `half_open` | fact | an ejection is over, or most members call it down | its share; one failure ejects it | `outlier` |
 //! | `half_open` | guess | it has answered no client for 5 s | half to an eighth of its share | `balance::silence` |
 //! | `degraded` | guess | it is slower or more loaded than the others | three quarters to a quarter | `slowness` |
+//! | `up` | guess | its logins keep failing | its even turn at most | `balance::failed_logins` |
 //! | `up` | | none of this | its share | |
 //!
 //! [`Candidate::cause`] decides between them. The manual lists the states in docs/troubleshooting.md.

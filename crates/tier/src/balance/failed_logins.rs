@@ -1,0 +1,201 @@
+//! A broker at which logins keep failing gets no more than its even turn of the new clients.
+//!
+//! Such a broker stays the emptiest, so least connections would send it every client. It does not
+//! matter how its logins fail: refused, denied, closed, or given up by the client. One accepted
+//! client ends the limit.
+//!
+//! Wrong passwords fail at healthy brokers, too. So the threshold follows the number of logins that
+//! a session usually takes in this pool. With a fixed threshold, a few bad devices kept an empty
+//! broker from filling. The limit also holds if all brokers have it: otherwise wrong passwords
+//! would mark the healthy brokers, and the faulty one would get every client again.
+
+/// The limit begins after this many times the usual logins of a session. With fewer, wrong
+/// passwords reach it by chance, and slow the filling of an empty broker.
+const THRESHOLD_FACTOR: f64 = 5.0;
+
+/// How far each accepted client moves the usual number of logins.
+const SMOOTHING: f64 = 0.25;
+
+/// One session counts for so many thresholds at most, or the end of an outage would look usual.
+const THRESHOLDS_MAX: f64 = 4.0;
+
+/// A problem names a broker that would have accepted so many clients, if it were like the others.
+const MISSED_SESSIONS_MIN: f64 = 5.0;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct LoginCounts {
+    accepted: u64,
+    failed: u64,
+}
+
+/// The logins of one pool at one instance.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PoolLogins {
+    /// A running mean of the logins that a broker needs for one session.
+    usual: f64,
+    total: LoginCounts,
+}
+
+impl Default for PoolLogins {
+    fn default() -> Self {
+        Self { usual: 1.0, total: LoginCounts::default() }
+    }
+}
+
+/// The logins that have failed at one broker since it last accepted a client.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FailedLogins {
+    in_row: u32,
+    limit: Option<LimitStart>,
+}
+
+/// The counts at the moment at which a broker's limit began.
+#[derive(Clone, Copy, Debug)]
+struct LimitStart {
+    in_row: u32,
+    pool: LoginCounts,
+}
+
+impl FailedLogins {
+    /// Whether the broker gets only its even turn.
+    pub(super) const fn is_limited(&self) -> bool {
+        self.limit.is_some()
+    }
+
+    pub(super) fn record_failure(&mut self, pool: &mut PoolLogins) {
+        pool.total.failed += 1;
+        self.in_row = self.in_row.saturating_add(1);
+        let start = self.limit.unwrap_or(LimitStart { in_row: self.in_row, pool: pool.total });
+        let threshold = (THRESHOLD_FACTOR * pool.usual).round();
+        self.limit = (f64::from(self.in_row) >= threshold).then_some(start);
+    }
+
+    pub(super) fn record_session(&mut self, pool: &mut PoolLogins) {
+        pool.total.accepted += 1;
+        let needed_max = THRESHOLDS_MAX * THRESHOLD_FACTOR * pool.usual;
+        let needed = (f64::from(self.in_row) + 1.0).min(needed_max);
+        pool.usual += (needed - pool.usual) * SMOOTHING;
+        *self = Self::default();
+    }
+
+    /// Whether the fault is this broker's, because the others have accepted clients meanwhile. A
+    /// device with a wrong password fails as often at those, and so gets no broker named.
+    pub(super) fn is_own_fault(&self, pool: &PoolLogins) -> bool {
+        let Some(start) = self.limit else {
+            return false;
+        };
+        let own = f64::from(self.in_row - start.in_row);
+        let accepted = (pool.total.accepted - start.pool.accepted) as f64;
+        let of_others = accepted + (pool.total.failed - start.pool.failed) as f64 - own;
+        accepted >= MISSED_SESSIONS_MIN && own * accepted / of_others >= MISSED_SESSIONS_MIN
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::balance::tests::{from, index_of, listing, picker_of, settings};
+    use crate::balance::{Affinity, Listing, Picker, PickerSettings};
+    use crate::fixtures::start;
+
+    fn failures_until_limited(pool: &mut PoolLogins) -> u32 {
+        let mut broker = FailedLogins::default();
+        while !broker.is_limited() {
+            broker.record_failure(pool);
+        }
+        broker.in_row
+    }
+
+    fn session_after(failures: u32, pool: &mut PoolLogins) {
+        let mut broker = FailedLogins::default();
+        (0..failures).for_each(|_| broker.record_failure(pool));
+        broker.record_session(pool);
+        assert!(!broker.is_limited());
+    }
+
+    #[test]
+    fn the_threshold_is_five_times_the_usual_logins_and_an_outage_counts_little() {
+        let mut pool = PoolLogins::default();
+        assert_eq!(failures_until_limited(&mut pool), 5);
+        session_after(100_000, &mut pool);
+        assert_eq!(failures_until_limited(&mut pool), 29);
+        (0..50).for_each(|_| session_after(3, &mut pool));
+        assert_eq!(failures_until_limited(&mut pool), 20);
+        (0..50).for_each(|_| session_after(0, &mut pool));
+        assert_eq!(failures_until_limited(&mut pool), 5);
+    }
+
+    /// Clients come one by one. `is_accepted` gets the number of each, and its broker. Returns how
+    /// many each broker was sent.
+    fn arrive(
+        picker: &mut Picker,
+        clients: usize,
+        mut is_accepted: impl FnMut(usize, usize) -> bool,
+    ) -> [usize; 3] {
+        let mut sent = [0; 3];
+        for client in 0..clients {
+            let pick = picker.pick(start(), &from(1)).unwrap();
+            let broker = index_of(pick.endpoint);
+            sent[broker] += 1;
+            if is_accepted(client, broker) {
+                picker.record_session(pick.key);
+                picker.established(pick.key, start());
+            } else {
+                picker.record_failed_login(pick.key, start());
+                picker.release(pick.key, true);
+            }
+        }
+        sent
+    }
+
+    fn named(picker: &Picker) -> Vec<usize> {
+        let mut traffic = Vec::new();
+        picker.traffic(&mut traffic);
+        let failing = traffic.iter().filter(|one| one.logins_failed_at.is_some());
+        failing.map(|one| index_of(one.id)).collect()
+    }
+
+    fn unpaced() -> PickerSettings {
+        PickerSettings { join_rate: 0, ..settings() }
+    }
+
+    #[test]
+    fn a_broker_that_denies_everyone_gets_its_turn_is_named_and_fills_when_it_works() {
+        let mut picker = picker_of(3, unpaced(), start());
+        let sent = arrive(&mut picker, 305, |_, broker| broker != 0);
+        assert!((100..=106).contains(&sent[0]), "{sent:?}");
+        assert_eq!(named(&picker), [0]);
+        assert!(arrive(&mut picker, 90, |_, _| true)[0] >= 87);
+        assert_eq!(named(&picker), [0; 0]);
+    }
+
+    #[test]
+    fn the_limit_sends_nobody_to_a_backup_and_does_not_apply_with_affinity() {
+        let mut picker = picker_of(0, unpaced(), start());
+        let backup = |index| Listing { priority: 1, ..listing(index) };
+        picker.set_endpoints(&[listing(0), backup(1), backup(2)]);
+        assert_eq!(arrive(&mut picker, 100, |_, _| false), [100, 0, 0]);
+
+        let sticky = PickerSettings { affinity: Affinity::Source, ..unpaced() };
+        let mut picker = picker_of(3, sticky, start());
+        assert!(arrive(&mut picker, 100, |_, _| false).contains(&100));
+    }
+
+    #[test]
+    fn wrong_passwords_get_no_healthy_broker_named() {
+        for good_percent in [0, 1, 10, 50, 90] {
+            let mut rng = fastrand::Rng::with_seed(good_percent.into());
+            let mut picker = picker_of(3, unpaced(), start());
+            let false_alarms = (0..3000)
+                .filter(|_| {
+                    arrive(&mut picker, 1, |_, _| rng.u8(..100) < good_percent);
+                    !named(&picker).is_empty()
+                })
+                .count();
+            assert!(
+                false_alarms <= 30,
+                "{false_alarms} of 3000 looks, with {good_percent} % good clients"
+            );
+        }
+    }
+}
