@@ -7,9 +7,13 @@ mod invariants;
 mod play;
 mod scenario;
 
+use super::devices::Device;
+use super::logins::Refusal;
 use super::seeds::Seeds;
+use super::threads::{Ms, sleep_ms};
+use super::world::Setup;
 use invariants::{INVARIANTS, Verdict};
-use scenario::Scenario;
+use scenario::{FaultKind, Scenario};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
@@ -35,6 +39,22 @@ fn judge(seed: u64) -> Judged {
         has_used_fallback: record.fallback_at.is_some(),
         digest: digest((&record.links, &record.denials, record.fallback_at)),
     }
+}
+
+/// Each device gives up before the wait for a restart would be over.
+#[test]
+fn impatient_devices_get_past_a_full_main_broker_to_the_backup() {
+    Setup { backups: 1, ..Setup::new(1, 1, 2) }.run(async |world| {
+        world.brokers.lock().desks.entry(0).or_default().conduct =
+            FaultKind::Full(Refusal::CloseUnread).conduct(0..Ms::MAX);
+        for id in 0..20 {
+            world.arrive(Device { patience: Some(3000), ..Device::plain(id) }, None);
+        }
+        sleep_ms(3000).await;
+        assert_eq!(world.counts(), [[0, 0]], "the main broker may only be restarting");
+        sleep_ms(2000).await;
+        assert_eq!(world.counts(), [[0, 20]]);
+    });
 }
 
 #[test]

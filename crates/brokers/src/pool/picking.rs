@@ -9,7 +9,6 @@ use tidegate_tier::balance::{PickRefusal, Turn, WAIT_MAX};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::routing::RoutingStanding;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
-use tidegate_tier::joining::failover::Destination;
 
 /// How long a client waits when nothing is eligible, because a first probe may be about to succeed. Then it takes a last resort.
 const GRACE: Duration = Duration::from_secs(1);
@@ -179,14 +178,6 @@ impl Pool {
         let mut unfit = excluded.iter().copied().chain(unfit.map(EndpointSnapshot::id)).collect();
         self.picker.lock().aim_retry(&mut unfit);
         unfit
-    }
-
-    /// Where a client would go if it left the broker that has `failed` it.
-    pub fn destination_from(&self, failed: EndpointId, request: &PickRequest<'_>) -> Destination {
-        if self.restart_time().is_zero() {
-            return Destination::SamePriority;
-        }
-        self.picker.lock().destination_from(failed, request).unwrap_or(Destination::SamePriority)
     }
 
     /// See [`tidegate_tier::joining::failover::restart_time`].

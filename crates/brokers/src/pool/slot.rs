@@ -2,7 +2,7 @@
 
 use super::late_answers::LateAnswer;
 use super::sources::{self, Lease};
-use super::{PickReason, Pool};
+use super::{PickReason, PickRequest, Pool};
 use parking_lot::MutexGuard;
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use tidegate_runtime::local_ports;
 use tidegate_tier::balance::{Pick, PickContext, Picker, SlotKey};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure, PoolEvent};
+use tidegate_tier::joining::failover::Destination;
 
 /// Counts as pending until [`Slot::established`], and as a connection until dropped. There is one per connection, so it stores a key
 /// instead of the address.
@@ -136,6 +137,17 @@ impl Slot {
     /// Whether another endpoint than this one and the `excluded` ones would take the client now, and has not stalled for `stalled_after`.
     pub fn has_alternative(&self, excluded: &[EndpointId], stalled_after: Duration) -> bool {
         self.pool.picker.lock().has_alternative(self.key, excluded, stalled_after, now())
+    }
+
+    /// Where the client would go if it left this broker.
+    pub fn destination(&self, request: &PickRequest<'_>) -> Destination {
+        self.pool.picker.lock().destination_from(self.key, request)
+    }
+
+    /// The attempt from `started` has not reached the broker. Returns for how long none has.
+    pub fn record_unreachable(&self, started: tokio::time::Instant) -> Duration {
+        let now = now();
+        now - self.pool.picker.lock().record_unreachable(self.key, started.into_std()..now)
     }
 
     /// Counts a missing CONNACK in the metrics, although the client waits on.

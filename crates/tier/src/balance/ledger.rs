@@ -3,6 +3,7 @@
 use super::AnswerTimes;
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
+use crate::joining::failover::Unreachable;
 use std::time::Instant;
 
 /// Totals of an endpoint that a pick does not read.
@@ -17,6 +18,7 @@ pub(super) struct Ledger {
     pub(super) has_refused: bool,
     /// When the last CONNECT was sent that it has left unanswered.
     pub(super) unanswered_at: Option<Instant>,
+    pub(super) unreachable: Option<Unreachable>,
     /// When a login last failed there.
     pub(super) login_failed_at: Option<Instant>,
 }

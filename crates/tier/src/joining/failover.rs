@@ -1,9 +1,11 @@
-//! Failover: whether a client may leave the broker that has failed it. [`next_step`] decides.
+//! Failover: whether a client may leave its broker, its priority or its pool. [`next_step`] decides
+//! that after each failed attempt. The picker and the health checks follow the same rules.
 //!
 //! A CONNACK that accepts the client or denies its login needs no decision: the client gets it.
 
 use crate::event::ConnectFailure;
-use std::time::Duration;
+use std::ops::Range;
+use std::time::{Duration, Instant};
 
 /// A later answer says little about its broker, because the cause of the wait may be common to
 /// all: an authentication backend that was down, or a hung node that held the cluster's locks.
@@ -12,8 +14,11 @@ pub const PROMPT: Duration = Duration::from_secs(1);
 /// The pause before a client connects to the same broker again.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// A broker that answers no CONNECT keeps its new clients for this long.
+/// Brokers that answer no CONNECT keep their new clients from the backups for this long.
 pub const STALL_MAX: Duration = Duration::from_secs(30);
+
+/// The longest [`restart_time`].
+const RESTART_MAX: Duration = Duration::from_secs(10);
 
 /// How an attempt at one broker has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +54,11 @@ impl AttemptEnd {
         }
     }
 
+    /// Whether a broker that restarts fails like this.
+    pub const fn may_be_restart(self) -> bool {
+        matches!(self, Self::TcpRefused | Self::ConnectTimeout | Self::ClosedUnread)
+    }
+
     /// Classifies a failure that came this long `after` the CONNECT.
     pub fn after_connect(failure: ConnectFailure, is_orderly_close: bool, after: Duration) -> Self {
         match failure {
@@ -71,13 +81,49 @@ pub enum Destination {
     WithoutSession,
 }
 
+impl Destination {
+    /// Where the clients of a broker would go. `next` is the best priority of the other brokers.
+    pub fn of(is_sticky: bool, priority: u32, next: Option<u32>) -> Self {
+        match next {
+            Some(_) if is_sticky => Self::WithoutSession,
+            Some(next) if next > priority => Self::Backup,
+            _ => Self::SamePriority,
+        }
+    }
+
+    /// Whether clients wait for a restart of their broker, rather than go there.
+    pub fn waits_for_restart(self, restart_time: Duration) -> bool {
+        self != Self::SamePriority && !restart_time.is_zero()
+    }
+}
+
+/// A broker's failures to connect in a row, of all clients together. Impatient clients would never
+/// get past a wait that began anew for each of them.
+#[derive(Clone, Copy, Debug)]
+pub struct Unreachable {
+    /// When the first of these attempts began.
+    pub since: Instant,
+    last_at: Instant,
+}
+
+impl Unreachable {
+    /// Adds an `attempt` that has failed. An answer ends the row, and so does a pause in which the
+    /// broker could have come back and failed again.
+    pub fn add(row: Option<Self>, attempt: Range<Instant>, answered_at: Option<Instant>) -> Self {
+        let row = row.filter(|row| {
+            answered_at < Some(row.last_at) && attempt.start < row.last_at + RESTART_MAX
+        });
+        Self { since: row.map_or(attempt.start, |row| row.since), last_at: attempt.end }
+    }
+}
+
 /// What is known when an attempt has failed.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Situation {
     /// Where the client could go.
     pub destination: Destination,
-    /// For how long the client has searched.
+    /// For how long the broker has been [`Unreachable`], or the client has searched.
     pub unreachable_for: Duration,
     /// The pool's [`restart_time`]: 3.5 s by default.
     pub restart_time: Duration,
@@ -109,11 +155,11 @@ pub enum NextStep {
 /// Decides what follows a failed attempt.
 pub fn next_step(end: AttemptEnd, situation: &Situation) -> NextStep {
     use AttemptEnd::{BrokerBusy, ClosedUnread, ConnectTimeout, Reset, TcpRefused};
-    use Destination::{SamePriority, WithoutSession};
+    use Destination::WithoutSession;
     let Situation { destination, unreachable_for, was_refused, .. } = *situation;
+    let waits = destination.waits_for_restart(situation.restart_time);
     // The wait has a limit, because the health checks may not see what fails.
-    let may_wait =
-        destination != SamePriority && !was_refused && unreachable_for < situation.join_timeout / 2;
+    let may_wait = waits && !was_refused && unreachable_for < situation.join_timeout / 2;
     let may_be_restart = destination == WithoutSession || unreachable_for < situation.restart_time;
     match end {
         // No broker has read the CONNECT, so another attempt costs no login.
@@ -124,9 +170,7 @@ pub fn next_step(end: AttemptEnd, situation: &Situation) -> NextStep {
         }
 
         // A broker that crashes resets the connections in its listen queue.
-        Reset if destination != SamePriority && situation.is_first_attempt => {
-            NextStep::RetrySameBroker
-        }
+        Reset if waits && situation.is_first_attempt => NextStep::RetrySameBroker,
         // The broker may be full, or the client may be over a quota on every node. One more broker
         // tells these apart. Further logins would make EMQX ban the device for flapping.
         Reset | BrokerBusy
@@ -148,7 +192,7 @@ pub fn next_step(end: AttemptEnd, situation: &Situation) -> NextStep {
 /// How long a broker may take to restart before its clients go to a backup: a little less than
 /// HAProxy takes for `fall` checks, which leaves time for [`RETRY_PAUSE`], and 10 s at most.
 pub fn restart_time(interval: Duration, fall: u32) -> Duration {
-    Duration::from_secs(10).min(interval * fall.saturating_sub(1) * 7 / 8)
+    RESTART_MAX.min(interval * fall.saturating_sub(1) * 7 / 8)
 }
 
 #[cfg(test)]

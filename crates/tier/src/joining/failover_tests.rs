@@ -98,6 +98,24 @@ fn a_refused_client_gets_one_more_login_at_most_and_only_within_the_budget() {
 }
 
 #[test]
+fn with_fall_1_no_client_waits_for_a_restart_before_a_backup() {
+    let restart_time = restart_time(Duration::from_secs(2), 1);
+    let situation = Situation { destination: Backup, restart_time, ..first_attempt() };
+    assert_eq!([TcpRefused, Reset].map(|end| next_step(end, &situation)), [Another, OneMore]);
+}
+
+#[test]
+fn failures_are_in_a_row_until_the_broker_answers_or_none_comes_for_ten_seconds() {
+    let origin = crate::fixtures::start();
+    let at = |second| origin + Duration::from_secs(second);
+    let first = Unreachable::add(None, at(1)..at(4), Some(at(0)));
+    for (start, answered, expected) in [(13, 0, 1), (14, 0, 14), (6, 5, 6), (6, 3, 1)] {
+        let row = Unreachable::add(Some(first), at(start)..at(start + 3), Some(at(answered)));
+        assert_eq!(row.since, at(expected), "at {start} s, with an answer at {answered} s");
+    }
+}
+
+#[test]
 fn a_connack_timeout_moves_every_client() {
     check(Situation { has_connack_timeout: true, ..first_attempt() }, &[(NoConnack, [Another; 3])]);
 }

@@ -39,11 +39,16 @@ impl<L: BrokerLink> SearchLimits<L> {
     }
 }
 
-pub(super) enum Outcome<L> {
-    /// With the time of the answer, and its latency without the release of a held will.
-    Answered(L, BrokerAnswer, Instant, Duration),
-    Failed(AttemptEnd, AttemptFailure),
+/// A broker has accepted the client, or denied its login.
+pub(super) struct Answered<L> {
+    pub(super) link: L,
+    pub(super) answer: BrokerAnswer,
+    pub(super) at: Instant,
+    /// The time of the attempt, without that for the release of a held will.
+    pub(super) latency: Duration,
 }
+
+type Outcome<L> = Result<Answered<L>, (AttemptEnd, AttemptFailure)>;
 
 /// A client at one broker.
 pub(super) struct Attempt<'a, D> {
@@ -58,10 +63,8 @@ pub(super) struct Attempt<'a, D> {
 impl<D: Dialer> Attempt<'_, D> {
     pub(super) async fn run(&self, limits: &mut SearchLimits<D::Link>) -> Outcome<D::Link> {
         let Joining { pool, settings, .. } = self.joining;
-        let mut link = match self.open(limits).await {
-            Ok(link) => link,
-            Err(kind) => return Outcome::Failed(AttemptEnd::before_connect(kind), kind.into()),
-        };
+        let opened = self.open(limits).await;
+        let mut link = opened.map_err(|kind| (AttemptEnd::before_connect(kind), kind.into()))?;
         let waited = self.joining.release_will().await;
         let sent_at = Instant::now();
         let answer = self.exchange(&mut link, sent_at, limits).await;
@@ -70,31 +73,26 @@ impl<D: Dialer> Attempt<'_, D> {
             limits.abandoned.push((self.endpoint, link));
             let kind = ConnectFailure::ConnackTimeout;
             let kind = timeout_failure(kind, settings.answer_time(), sent_at);
-            return Outcome::Failed(AttemptEnd::NoConnack, kind.into());
+            return Err((AttemptEnd::NoConnack, kind.into()));
         };
         let answered_at = Instant::now();
         let has_given_up = matches!(state.client, ClientState::GivenUp { .. });
         match &answer {
             Err(failure) if has_given_up && failure.reply.is_empty() => {
                 pool.record_late_answer(self.endpoint);
-                return Outcome::Failed(AttemptEnd::ClientLeft, failure.kind.into());
+                return Err((AttemptEnd::ClientLeft, failure.kind.into()));
             }
             _ if state.is_login_counted => {}
             Ok(answer) if answer.is_accepted() => pool.record_login(answered_at.into_std()),
             Err(failure) if !failure.kind.is_refusal() => {}
             Ok(_) | Err(_) => pool.record_failed_login(answered_at - sent_at),
         }
-        match answer {
-            Ok(answer) => {
-                let latency = (answered_at - self.started).saturating_sub(waited);
-                Outcome::Answered(link, answer, answered_at, latency)
-            }
-            Err(failure) => {
-                let after = answered_at - sent_at;
-                let end = AttemptEnd::after_connect(failure.kind, failure.is_orderly_close, after);
-                Outcome::Failed(end, failure)
-            }
-        }
+        let answer = answer.map_err(|failure| {
+            let after = answered_at - sent_at;
+            (AttemptEnd::after_connect(failure.kind, failure.is_orderly_close, after), failure)
+        })?;
+        let latency = (answered_at - self.started).saturating_sub(waited);
+        Ok(Answered { link, answer, at: answered_at, latency })
     }
 
     /// Does all that comes before the CONNECT.

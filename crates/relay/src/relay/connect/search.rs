@@ -1,6 +1,6 @@
 //! The search for a broker: picks one, makes an attempt, and does what [`next_step`] decides.
 
-use super::attempt::{Attempt, Outcome, SearchLimits};
+use super::attempt::{Answered, Attempt, SearchLimits};
 use super::dialer::{AttemptFailure, BrokerVerdict, ClientEnd, Dialer, FoundBroker};
 use super::joining::Joining;
 use super::pending_client::JoinRefusal;
@@ -15,7 +15,7 @@ use tidegate_tier::health::unserved::{self, UnservedCause};
 use tidegate_tier::joining::attempts::{Attempts, NoBrokerStep};
 use tidegate_tier::joining::client::{ClientState, SearchStage};
 use tidegate_tier::joining::failover::{
-    AttemptEnd, NextStep, PROMPT, RETRY_PAUSE, Situation, next_step,
+    AttemptEnd, Destination, NextStep, PROMPT, RETRY_PAUSE, Situation, next_step,
 };
 use tidegate_tier::joining::logins::FAILED_AFTER;
 use tokio::time::Instant;
@@ -232,9 +232,9 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         let attempt = Attempt { joining: self.joining, slot, endpoint, started, is_first };
         let outcome = attempt.run(&mut self.limits).await;
         let (mut slot, _) = self.current.take().expect("no other function takes it meanwhile");
-        match outcome {
-            Outcome::Answered(link, answer, answered_at, latency) => {
-                slot.answered(latency, answer.is_accepted(), answered_at.into_std());
+        let (end, failure) = match outcome {
+            Ok(Answered { link, answer, at, latency }) => {
+                slot.answered(latency, answer.is_accepted(), at.into_std());
                 match answer.verdict {
                     BrokerVerdict::Refused(code) => self.refusals.code = Some(code),
                     _ if latency <= PROMPT => self.suspects.drain(..).for_each(Suspicion::confirm),
@@ -242,24 +242,29 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                 }
                 return Some(FoundBroker { slot, endpoint, link, answer });
             }
-            Outcome::Failed(end, failure) => {
-                let step = next_step(end, &self.situation(&slot, endpoint));
-                self.record_failure(slot, started, end, failure, step);
-                self.limits.attempts.record(endpoint, end, step);
-                if step == NextStep::RetrySameBroker {
-                    self.joining.dialer.sleep_until(started + RETRY_PAUSE).await;
-                    self.suspects.clear();
-                }
-            }
+            Err(failed) => failed,
+        };
+        let step = next_step(end, &self.situation(&slot, started, end));
+        self.record_failure(slot, started, end, failure, step);
+        self.limits.attempts.record(endpoint, end, step);
+        if step == NextStep::RetrySameBroker {
+            self.joining.dialer.sleep_until(started + RETRY_PAUSE).await;
+            self.suspects.clear();
         }
         None
     }
 
-    fn situation(&self, slot: &Slot, endpoint: EndpointId) -> Situation {
+    fn situation(&self, slot: &Slot, started: Instant, end: AttemptEnd) -> Situation {
         let Joining { pool, settings, join_timeout, .. } = *self.joining;
+        let destination = slot.destination(&self.pick_request());
+        let mut unreachable_for =
+            join_timeout.saturating_sub(self.limits.deadline - Instant::now());
+        if end.may_be_restart() && destination != Destination::SamePriority {
+            unreachable_for = unreachable_for.max(slot.record_unreachable(started));
+        }
         Situation {
-            destination: pool.destination_from(endpoint, &self.pick_request()),
-            unreachable_for: join_timeout.saturating_sub(self.limits.deadline - Instant::now()),
+            destination,
+            unreachable_for,
             restart_time: pool.restart_time(),
             join_timeout,
             has_connack_timeout: settings.connack_timeout.is_some(),

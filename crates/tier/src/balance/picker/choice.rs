@@ -3,13 +3,14 @@
 use super::Picker;
 use crate::balance::claims::{DueClaim, Entitlement};
 use crate::balance::least_connections::{Arrival, Candidates, Choice};
-use crate::balance::row::Row;
+use crate::balance::row::{Row, SlotKey};
 use crate::balance::table::Survey;
 use crate::balance::{
     Affinity, PickReason, PickRequest, PickerSettings, Policy, random_two, rendezvous, round_robin,
 };
-use crate::endpoint::EndpointId;
-use crate::joining::failover::Destination;
+use crate::joining::failover::{Destination, Unreachable};
+use std::ops::Range;
+use std::time::Instant;
 
 /// What decides when affinity does not. One value, so that a pick without zones does not check for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,21 +73,26 @@ impl Picker {
         })
     }
 
-    /// Where the client would go if it left the broker that has `failed` it. `None`: to a broker of
-    /// the same priority, or nowhere.
-    pub fn destination_from(
-        &self,
-        failed: EndpointId,
-        request: &PickRequest<'_>,
-    ) -> Option<Destination> {
-        let rows = self.table.listed().iter();
-        let own = rows.clone().find(|row| row.id == failed && row.eligibility.is_good())?;
-        let others = rows.filter(|row| row.id != failed && row.evaluate(request.excluded).is_ok());
-        if self.strict_key(request).is_some() {
-            return (others.count() > 0).then_some(Destination::WithoutSession);
+    /// Where the client would go if it left the broker that has `failed` it.
+    pub fn destination_from(&self, failed: SlotKey, request: &PickRequest<'_>) -> Destination {
+        let own = self.table.row(failed);
+        if !own.eligibility.is_good() {
+            return Destination::SamePriority;
         }
-        let next = others.filter(|row| row.eligibility.is_good()).map(Row::priority).min()?;
-        (next > own.priority()).then_some(Destination::Backup)
+        let is_sticky = self.strict_key(request).is_some();
+        let others = self.table.listed().iter().filter(|row| {
+            row.key != failed
+                && (is_sticky || row.eligibility.is_good())
+                && row.evaluate(request.excluded).is_ok()
+        });
+        Destination::of(is_sticky, own.priority(), others.map(Row::priority).min())
+    }
+
+    /// Records an `attempt` that has not reached its broker. Returns since when none has.
+    pub fn record_unreachable(&mut self, key: SlotKey, attempt: Range<Instant>) -> Instant {
+        let ledger = self.table.ledger_mut(key);
+        let row = Unreachable::add(ledger.unreachable, attempt, ledger.last_success);
+        ledger.unreachable.insert(row).since
     }
 
     fn strict_key(&self, request: &PickRequest<'_>) -> Option<(u64, PickReason)> {

@@ -23,6 +23,7 @@ use crate::health::outlier::{OutlierContext, OutlierPhase, OutlierSettings};
 use crate::health::probe_verdict::Thresholds;
 use crate::health::routing::{RoutingStanding, RoutingVerdict};
 use crate::health::snapshot::{EndpointState, PoolSnapshot};
+use crate::joining::failover::Destination;
 use crate::orders::Override;
 use address_pairs::{AddressPairs, BrokerAddressPair};
 use candidate::Candidate;
@@ -249,9 +250,9 @@ impl PoolState {
         let others = self.candidates.values().filter(|other| {
             other.view.id() != id && !other.health.is_failing() && other.is_usable(&self.drains)
         });
-        let best = others.map(|other| other.view.target.priority).min();
-        !self.settings.thresholds.restart_time.is_zero()
-            && best.is_some_and(|best| best > priority || self.settings.is_affinity_strict)
+        let next = others.map(|other| other.view.target.priority.into()).min();
+        Destination::of(self.settings.is_affinity_strict, priority.into(), next)
+            .waits_for_restart(self.settings.thresholds.restart_time)
     }
 
     fn has_other_usable(&self, id: EndpointId) -> bool {
