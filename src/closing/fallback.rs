@@ -30,13 +30,14 @@ impl Closer {
         }
     }
 
-    /// Closes one client at the fallback, preferably one without a will. `false`: there is none.
+    /// Closes one client at the fallback, preferably one without a will. It is drawn by lot,
+    /// because the oldest connections have the oldest passwords. `false`: there is none.
     fn send_trial_client(&self, pools: &Pools, pool: &str) -> bool {
         let (is_selected, mut best) = (has_passed(pools, pool), None);
         self.visit(|worker, connection| {
-            let will = connection.class().map_or(0, ClientClass::will_rank);
-            if best.as_ref().is_none_or(|(least, _)| will < *least) && is_selected(connection) {
-                best = Some((will, SelectedConnection { worker, chosen: connection.choose() }));
+            let rank = (connection.class().map_or(0, ClientClass::will_rank), fastrand::u32(..));
+            if best.as_ref().is_none_or(|(least, _)| rank < *least) && is_selected(connection) {
+                best = Some((rank, SelectedConnection { worker, chosen: connection.choose() }));
             }
         });
         let job = CloseJob {

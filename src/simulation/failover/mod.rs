@@ -57,6 +57,33 @@ fn impatient_devices_get_past_a_full_main_broker_to_the_backup() {
     });
 }
 
+/// The health checks see none of these faults. One device comes each second.
+#[test]
+fn the_fallback_starts_when_every_broker_fails_its_clients() {
+    const BROKERS: usize = 4;
+    let full = [Refusal::CloseUnread, Refusal::Close, Refusal::Connack(0x89)].map(FaultKind::Full);
+    for kind in [FaultKind::Stalls, FaultKind::LoginsHang].into_iter().chain(full) {
+        for patience in [None, Some(3000)] {
+            Setup { has_fallback: true, ..Setup::new(1, 1, BROKERS) }.run(async move |world| {
+                world.populate((0..40).map(|id| (Device::plain(id), None)), 1).await;
+                for broker in 0..BROKERS {
+                    world.brokers.lock().desks.entry(broker).or_default().conduct =
+                        kind.conduct(0..100_000);
+                }
+                let mut seconds = 0;
+                while !world.process(0).pool().fallback().is_on() && seconds < 60 {
+                    world.arrive(Device { patience, ..Device::plain(40 + seconds) }, None);
+                    sleep_ms(1000).await;
+                    seconds += 1;
+                }
+                println!("{kind:?}, patience {patience:?}: the fallback starts after {seconds} s");
+                assert!(seconds <= 20);
+                assert!(world.settle(10_000).await, "all devices get in");
+            });
+        }
+    }
+}
+
 #[test]
 #[should_panic(expected = "seeds fail")]
 fn no_failover_does_harm_in_any_kind_of_pool() {

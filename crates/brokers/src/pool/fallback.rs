@@ -48,9 +48,16 @@ pub struct BrokerRequest<'a> {
 }
 
 impl BrokerRequest<'_> {
-    /// A broker has answered.
+    /// A broker has accepted the client.
     pub fn served(&self) {
         self.fallback.state.lock().record_served(now());
+    }
+
+    /// A broker has denied the client's login. Returns whether the client goes to the fallback,
+    /// which it does if it has only tried the pool for the return.
+    pub fn denied(&self) -> bool {
+        self.fallback.state.lock().record_denied(now());
+        self.fallback.takes_over()
     }
 
     /// No broker has answered. `is_connected`: the client has not closed its sending side.
@@ -59,8 +66,10 @@ impl BrokerRequest<'_> {
     }
 
     /// Whether the fallback is about to begin, unless a broker answers. The client should wait for it.
-    pub fn expects_fallback(&self) -> bool {
-        !self.fallback.is_on() && self.fallback.state.lock().shows_outage(now())
+    pub fn expects_fallback(&self, pool: &Pool) -> bool {
+        !self.fallback.is_on()
+            && self.fallback.health(pool) != PoolHealth::Working
+            && self.fallback.state.lock().shows_outage(now())
     }
 
     /// Reports the client as waiting, and returns when it should go to the fallback. Cancel-safe. `sleep` is the caller's timer.
@@ -169,9 +178,17 @@ impl Fallback {
         }
     }
 
+    fn health(&self, pool: &Pool) -> PoolHealth {
+        let by_probes = PoolHealth::of(&pool.snapshot().borrow().endpoints);
+        let after = self.times().map(|times| times.after).unwrap_or_default();
+        let works =
+            by_probes == PoolHealth::Up && pool.picker.lock().has_working_broker(after, now());
+        if works { PoolHealth::Working } else { by_probes }
+    }
+
     /// `None`: the pool has no fallback.
     fn evaluate(&self, pool: &Pool) -> Option<FallbackPhase> {
-        let health = PoolHealth::of(&pool.snapshot().borrow().endpoints);
+        let health = self.health(pool);
         let mut state = self.state.lock();
         let settings = self.settings.load_full()?;
         let lasted_ms =

@@ -164,6 +164,11 @@ impl Slot {
         self.pool.send_event(event);
     }
 
+    /// The client has given up this attempt after a wait.
+    pub fn record_given_up(&self) {
+        self.pool.picker.lock().record_given_up(self.key, now());
+    }
+
     /// The login has ended without a session: refused, denied, closed or given up.
     pub fn record_failed_login(&self) {
         self.pool.picker.lock().record_failed_login(self.key, now());

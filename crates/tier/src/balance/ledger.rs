@@ -18,6 +18,8 @@ pub(super) struct Ledger {
     pub(super) has_refused: bool,
     /// When the last CONNECT was sent that it has left unanswered.
     pub(super) unanswered_at: Option<Instant>,
+    /// When an attempt last failed there, or was given up after a wait.
+    pub(super) failed_at: Option<Instant>,
     pub(super) unreachable: Option<Unreachable>,
     /// When a login last failed there.
     pub(super) login_failed_at: Option<Instant>,

@@ -1,7 +1,7 @@
 //! When the clients of a pool go to its fallback pool, and when they come back.
 //!
 //! Probes alone do not decide: a broker can answer them and take no client. So clients that are not served start the fallback, too, if
-//! `unserved` finds that they are more than one. After an outage, a client tries the pool before all come back. If no new one comes,
+//! `unserved` finds that they are more than one, and every broker has failed them. After an outage, a client tries the pool before all come back. If no new one comes,
 //! [`FallbackState::needs_trial_client`] requests one of those at the fallback.
 
 use super::snapshot::{EndpointSnapshot, EndpointState};
@@ -45,8 +45,10 @@ pub enum PoolHealth {
     Unproven,
     /// It is a last resort, such as one that leaves its probes unanswered.
     Doubtful,
-    /// It takes clients.
+    /// It passes its probes, but has failed a client, stalls, or has no room.
     Up,
+    /// Nothing speaks against it: see [`crate::joining::failover::prevents_fallback`].
+    Working,
 }
 
 impl PoolHealth {
@@ -76,6 +78,8 @@ pub struct FallbackState {
     served_at: Option<Instant>,
     /// When a trial client arrived that has not been reported as unserved yet.
     tried_at: Option<Instant>,
+    /// A trial client was denied in this phase.
+    has_denial: bool,
     /// When a client was last sent to try the pool.
     sent_at: Option<Instant>,
     /// When clients last changed between own brokers and fallback.
@@ -120,10 +124,22 @@ impl FallbackState {
         self.tried_at.is_some_and(|at| now < at + TRIAL_CLIENT_GONE_AFTER)
     }
 
-    /// A broker has answered a client. This also passes a trial for which there is no client, as none would be affected by a failure.
+    /// A broker has accepted a client. This also passes a trial for which there is no client, as none would be affected by a failure.
     pub fn record_served(&mut self, now: Instant) {
         self.unserved.clear();
         (self.outage_since, self.served_at) = (None, Some(now));
+    }
+
+    /// A broker has denied a client's login. That shows that the brokers answer. But it passes no
+    /// trial, because they may have lost their passwords. Nor does it fail one, or a few devices
+    /// with wrong passwords would keep the fleet at the fallback.
+    pub fn record_denied(&mut self, now: Instant) {
+        if self.phase == FallbackPhase::Trial {
+            self.tried_at = None;
+            self.has_denial = true;
+        } else {
+            self.record_served(now);
+        }
     }
 
     /// A request has failed, or still waits. `is_connected`: its client has not closed the connection.
@@ -158,7 +174,8 @@ impl FallbackState {
         let phase = match self.phase {
             FallbackPhase::Own => {
                 let is_down = self.has_lasted(health == PoolHealth::Down, times.after, now);
-                if is_down || self.unserved_for(now) >= times.after {
+                let is_unserved = self.unserved_for(now) >= times.after;
+                if is_down || is_unserved && health != PoolHealth::Working {
                     FallbackPhase::Fallback
                 } else {
                     FallbackPhase::Own
@@ -210,7 +227,7 @@ impl FallbackState {
     /// Whether to disconnect one client at the fallback now, so that it tries the pool.
     pub fn needs_trial_client(&mut self, now: Instant, times: FallbackTimes) -> bool {
         let mut pause = times.after + RECONNECT_TIME;
-        if self.unserved.has_failure() {
+        if self.unserved.has_failure() || self.has_denial {
             pause += times.back_after;
         }
         let is_due = self.phase == FallbackPhase::Trial

@@ -57,6 +57,32 @@ impl Fixture {
     }
 }
 
+#[test]
+fn clients_that_wait_or_fail_start_no_fallback_while_a_broker_works() {
+    let mut pool = Fixture::new(PoolHealth::Working);
+    let waiting = [pool.request(1, "one"), pool.request(2, "two")];
+    pool.fail(3, "three");
+    assert_eq!(pool.run(60, &waiting), Own);
+    pool.health = PoolHealth::Up;
+    assert_eq!(pool.run(1, &waiting), Fallback);
+}
+
+#[test]
+fn a_denial_neither_passes_a_trial_nor_fails_it() {
+    let mut pool = Fixture::on_trial();
+    assert!(pool.state.needs_trial_client(pool.now, TIMES));
+    for _ in 0..39 {
+        assert!(pool.state.accepts_client(pool.now));
+        pool.state.record_denied(pool.now);
+        assert_eq!(pool.run(1, &[]), Trial);
+        assert!(!pool.state.needs_trial_client(pool.now, TIMES));
+    }
+    pool.run(1, &[]);
+    assert!(pool.state.needs_trial_client(pool.now, TIMES));
+    pool.state.record_served(pool.now);
+    assert_eq!(pool.run(1, &[]), Own);
+}
+
 /// An id for each try: the same, none, and a new one.
 const IDS: [fn(u32) -> String; 3] = [|_| "same".into(), |_| String::new(), |n| format!("try-{n}")];
 

@@ -189,6 +189,14 @@ pub fn next_step(end: AttemptEnd, situation: &Situation) -> NextStep {
     }
 }
 
+/// Whether a broker that is up keeps its pool's `fallback` from starting: it has neither failed a
+/// client since the pool last served one, nor answered none for `fallback_after`.
+///
+/// Once the fallback has started, it gets the new clients, and those that wait or are refused.
+pub fn prevents_fallback(has_failed: bool, stalled_for: Duration, after: Duration) -> bool {
+    !has_failed && stalled_for < after
+}
+
 /// How long a broker may take to restart before its clients go to a backup: a little less than
 /// HAProxy takes for `fall` checks, which leaves time for [`RETRY_PAUSE`], and 10 s at most.
 pub fn restart_time(interval: Duration, fall: u32) -> Duration {

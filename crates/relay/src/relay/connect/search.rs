@@ -84,7 +84,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             let Some(request) = &request else { return std::future::pending().await };
             request.wait_for_fallback(|span| joining.sleep(span), || joining.is_connected()).await;
         };
-        let outcome = tokio::select! {
+        let mut outcome = tokio::select! {
             // The answer first: a client that has sent CONNECT and DISCONNECT at once is served.
             biased;
             outcome = self.serve(request.as_ref()) => outcome,
@@ -98,8 +98,12 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             let stage = joining.state.lock().stage;
             self.record_abandoned(&slot, started, stage == SearchStage::Connecting);
         }
-        match (&request, &outcome) {
-            (Some(request), Ok(_)) => request.served(),
+        match (&request, &mut outcome) {
+            (Some(request), Ok(found)) if found.answer.is_accepted() => request.served(),
+            (Some(request), Ok(found)) if request.denied() => {
+                let reply = std::mem::take(&mut found.answer.reply);
+                outcome = Err(JoinRefusal { end: CloseReason::ConnectFailed.into(), reply });
+            }
             (Some(request), Err(refusal)) if is_an_outage(refusal) || !self.tried.is_empty() => {
                 request.unserved(UnservedCause::Failed, joining.is_connected());
             }
@@ -152,7 +156,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                 joining.sleep(unserved::REJECTION_DELAY).await;
             }
             request.unserved(UnservedCause::of(self.failures()), joining.is_connected());
-            let is_useless = is_final && !request.expects_fallback();
+            let is_useless = is_final && !request.expects_fallback(joining.pool);
             if is_useless || !joining.is_connected() || Instant::now() >= self.limits.deadline {
                 return outcome;
             }
@@ -350,6 +354,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     /// `was_connecting`: the client was waiting for TCP or TLS, which no other code counts.
     fn record_abandoned(&mut self, slot: &Slot, started: Instant, was_connecting: bool) {
         if started.elapsed() >= FAILED_AFTER {
+            slot.record_given_up();
             if was_connecting {
                 slot.count_overdue();
             }

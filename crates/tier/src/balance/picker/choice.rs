@@ -8,9 +8,10 @@ use crate::balance::table::Survey;
 use crate::balance::{
     Affinity, PickReason, PickRequest, PickerSettings, Policy, random_two, rendezvous, round_robin,
 };
-use crate::joining::failover::{Destination, Unreachable};
+use crate::health::unserved::FAILURE_COUNTS_FOR;
+use crate::joining::failover::{Destination, Unreachable, prevents_fallback};
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// What decides when affinity does not. One value, so that a pick without zones does not check for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +87,28 @@ impl Picker {
                 && row.evaluate(request.excluded).is_ok()
         });
         Destination::of(is_sticky, own.priority(), others.map(Row::priority).min())
+    }
+
+    /// Whether a broker has room and [prevents the fallback](prevents_fallback), which would begin
+    /// `after` this time.
+    pub fn has_working_broker(&self, after: Duration, now: Instant) -> bool {
+        let rows = self.table.listed();
+        let served_at = rows.iter().filter_map(|row| self.table.ledger(row.key).last_success).max();
+        let mut open =
+            rows.iter().filter(|row| row.eligibility.is_good() && row.evaluate(&[]).is_ok());
+        open.any(|row| {
+            let failed_at = self.table.ledger(row.key).failed_at;
+            let has_failed =
+                failed_at.is_some_and(|at| Some(at) > served_at && now < at + FAILURE_COUNTS_FOR);
+            let stalled_for =
+                Duration::from_secs_f64(row.backlog.stalled_for(self.seconds(now)).max(0.0));
+            prevents_fallback(has_failed, stalled_for, after)
+        })
+    }
+
+    /// A client has given up an attempt after a wait.
+    pub fn record_given_up(&mut self, key: SlotKey, now: Instant) {
+        self.table.ledger_mut(key).failed_at = Some(now);
     }
 
     /// Records an `attempt` that has not reached its broker. Returns since when none has.

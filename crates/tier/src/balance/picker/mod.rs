@@ -453,6 +453,7 @@ impl Picker {
     /// An attempt failed in a way that the client may have caused: it is neither counted until [`Picker::count_failure`], nor held
     /// against the endpoint until [`Picker::blame`]. Returns the same as [`Picker::failed`].
     pub fn suspected(&mut self, key: SlotKey, failure: ConnectFailure, now: Instant) -> bool {
+        self.table.ledger_mut(key).failed_at = Some(now);
         if failure != ConnectFailure::Local && !failure.is_slowness() {
             let now = self.seconds(now);
             self.table.record_answer(key, now);
