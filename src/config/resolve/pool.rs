@@ -139,8 +139,8 @@ fn balancing(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.is_affinity_strict = table.key(
         "affinity_strict",
         boolean().or(pool.is_affinity_strict),
-        "Strict sticky sessions: with affinity or policy = \"source-hash\", a client gets its broker however uneven the load is, and waits \
-         for it through a restart. A broker with a DNS name of its own keeps its clients at a new address. Changing this key reassigns \
+        "Strict sticky sessions: with affinity or policy = \"source-hash\", a client gets its broker while that is up, however uneven the load \
+         is and also if it is full, and waits for it through a restart. A broker with a DNS name of its own keeps its clients at a new address. Changing this key reassigns \
          most clients of such brokers once.",
     );
     if pool.is_affinity_strict

@@ -104,7 +104,7 @@ pub struct PickerSettings {
     pub policy: Policy,
     /// What is tried before the policy.
     pub affinity: Affinity,
-    /// A client gets the endpoint of its hash whatever the load, and also while that is slow or has just begun to stall.
+    /// A client gets the endpoint of its hash while that is up: also if it is full, ejected or slow.
     pub is_affinity_strict: bool,
     /// Connections per endpoint over the whole tier, unless the endpoint has its own limit. Peers can exceed it by what they dispatch
     /// before their records arrive: their rate times the push gap (10 to 100 ms) plus the network delay.
@@ -166,6 +166,8 @@ pub struct Listing {
     pub max_connections: Option<u32>,
     /// The verdict.
     pub eligibility: Eligibility,
+    /// The broker is up, and a last resort only because it is full or ejected.
+    pub is_refusing: bool,
 }
 
 /// What is known about the client when an endpoint is picked for it.

@@ -37,6 +37,8 @@ pub(super) struct Row {
     pub(super) id: EndpointId,
     pub(super) key: SlotKey,
     pub(super) eligibility: Eligibility,
+    /// The priority of its listing, if the broker is up and not drained.
+    pub(super) priority_if_up: Option<u16>,
     pub(super) weight: f64,
     pub(super) weight_inverse: f64,
     /// In this instance's zone, if it has one.
@@ -208,6 +210,7 @@ impl Row {
             id,
             key,
             eligibility: Eligibility::Closed,
+            priority_if_up: None,
             weight: 1.0,
             weight_inverse: 1.0,
             is_near: false,
@@ -239,6 +242,8 @@ impl Row {
         self.max_connections = max.map_or(f64::INFINITY, f64::from);
         self.backlog.pending_max = settings.pending_max;
         self.eligibility = listing.eligibility;
+        let is_up = listing.eligibility.is_good() || listing.is_refusing;
+        self.priority_if_up = is_up.then_some(listing.priority);
         let priority = u32::from(listing.priority) << 2;
         self.base_precedence = match listing.eligibility {
             Eligibility::Closed => INELIGIBLE,

@@ -187,6 +187,7 @@ impl RowTable {
             return;
         }
         row.eligibility = Eligibility::Closed;
+        row.priority_if_up = None;
         row.backlog.queue.abandon();
         (row.peers, row.unresponsive) = (0.0, 0.0);
         rows.push(row);

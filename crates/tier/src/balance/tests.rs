@@ -29,6 +29,7 @@ pub(super) fn listing(index: usize) -> Listing {
         priority: 0,
         max_connections: None,
         eligibility,
+        is_refusing: false,
     }
 }
 
@@ -374,6 +375,33 @@ fn affinity_keeps_a_key_on_its_endpoint_while_the_load_stays_even() {
     }
     assert!(back > 340, "{back} of 400 came home");
     assert_eq!(outcome(&mut picker, now, &from(1)).unwrap().1, PickReason::LeastConnections);
+}
+
+#[test]
+fn a_sticky_client_gets_no_other_broker_while_its_own_is_up() {
+    let now = Instant::now();
+    let strict =
+        PickerSettings { affinity: Affinity::Source, is_affinity_strict: true, ..settings() };
+    let mut picker = picker_of(2, strict, now);
+    let first = picker.pick(now, &from(1)).unwrap();
+    let home = index_of(first.endpoint);
+    picker.record_unanswered(first.key, now);
+    let later = now + Duration::from_secs(100);
+    picker.review_silence(later);
+    let last_resort = Listing { eligibility: Eligibility::LastResort, ..listing(home) };
+    for (own, expected) in [
+        (listing(home), Ok(home)),
+        (Listing { max_connections: Some(1), ..listing(home) }, Err(PickRefusal::Full)),
+        (Listing { is_refusing: true, ..last_resort }, Ok(home)),
+        (last_resort, Ok(1 - home)),
+        (Listing { eligibility: Eligibility::Closed, ..listing(home) }, Ok(1 - home)),
+    ] {
+        picker.set_endpoints(&[own.clone(), listing(1 - home)]);
+        for _ in 0..20 {
+            let picked = picker.pick(later, &from(1)).map(|picked| index_of(picked.endpoint));
+            assert_eq!(picked, expected, "{own:?}");
+        }
+    }
 }
 
 #[test]

@@ -77,7 +77,7 @@ pub enum Destination {
     SamePriority,
     /// To a backup, which may share no messages with the main brokers. The client would stay there.
     Backup,
-    /// With strict affinity: to a broker that does not have its session.
+    /// With strict affinity, while its own broker is up: to one that does not have its session.
     WithoutSession,
 }
 
@@ -85,7 +85,7 @@ impl Destination {
     /// Where the clients of a broker would go. `next` is the best priority of the other brokers.
     pub fn of(is_sticky: bool, priority: u32, next: Option<u32>) -> Self {
         match next {
-            Some(_) if is_sticky => Self::WithoutSession,
+            _ if is_sticky => Self::WithoutSession,
             Some(next) if next > priority => Self::Backup,
             _ => Self::SamePriority,
         }
@@ -154,34 +154,30 @@ pub enum NextStep {
 
 /// Decides what follows a failed attempt.
 pub fn next_step(end: AttemptEnd, situation: &Situation) -> NextStep {
-    use AttemptEnd::{BrokerBusy, ClosedUnread, ConnectTimeout, Reset, TcpRefused};
-    use Destination::WithoutSession;
-    let Situation { destination, unreachable_for, was_refused, .. } = *situation;
-    let waits = destination.waits_for_restart(situation.restart_time);
-    // The wait has a limit, because the health checks may not see what fails.
-    let may_wait = waits && !was_refused && unreachable_for < situation.join_timeout / 2;
-    let may_be_restart = destination == WithoutSession || unreachable_for < situation.restart_time;
+    use AttemptEnd::{BrokerBusy, ClosedUnread, ConnectTimeout, NoConnack, Reset, TcpRefused};
+    let Situation { destination, unreachable_for, restart_time, was_refused, .. } = *situation;
+    let is_sticky = destination == Destination::WithoutSession;
+    let waits = (is_sticky || destination.waits_for_restart(restart_time)) && !was_refused;
+    // The wait before a backup has a limit, because the health checks may not see what fails.
+    let may_wait = waits && (is_sticky || unreachable_for < situation.join_timeout / 2);
     match end {
-        // No broker has read the CONNECT, so another attempt costs no login.
         TcpRefused | ConnectTimeout if may_wait => NextStep::RetrySameBroker,
-        ClosedUnread if may_wait && may_be_restart => NextStep::RetrySameBroker,
+        // If this lasts longer than a restart, the broker is full.
+        ClosedUnread if may_wait && unreachable_for < restart_time => NextStep::RetrySameBroker,
+        // A broker that crashes resets the connections in its listen queue.
+        Reset if waits && situation.is_first_attempt => NextStep::RetrySameBroker,
+        // The broker may still accept the client, and then take over its session at the next one.
+        // So only an operator can ask for this failover.
+        NoConnack if situation.has_connack_timeout && !was_refused => NextStep::TryAnotherBroker,
+        _ if is_sticky => NextStep::EndSearch,
+        // No broker has read the CONNECT, so another attempt costs no login.
         TcpRefused | ConnectTimeout | ClosedUnread | AttemptEnd::SetupFailed => {
             NextStep::TryAnotherBroker
         }
-
-        // A broker that crashes resets the connections in its listen queue.
-        Reset if waits && situation.is_first_attempt => NextStep::RetrySameBroker,
         // The broker may be full, or the client may be over a quota on every node. One more broker
         // tells these apart. Further logins would make EMQX ban the device for flapping.
-        Reset | BrokerBusy
-            if destination != WithoutSession && !was_refused && situation.has_retry_budget =>
-        {
+        Reset | BrokerBusy if !was_refused && situation.has_retry_budget => {
             NextStep::TryOneMoreBroker
-        }
-        // The broker may still accept the client, and then take over its session at the next one.
-        // So only an operator can ask for this failover.
-        AttemptEnd::NoConnack if situation.has_connack_timeout && !was_refused => {
-            NextStep::TryAnotherBroker
         }
         // Late refusals come in lumps, when a hung authentication backend restarts. Their retries
         // would go by counts that are full of doomed logins, and leave the brokers uneven.

@@ -50,7 +50,7 @@ fn the_first_failure_moves_a_client_only_if_that_costs_it_nothing_or_the_broker_
             (TcpRefused, [Another, Same, Same]),
             (ConnectTimeout, [Another, Same, Same]),
             (ClosedUnread, [Another, Same, Same]),
-            (SetupFailed, [Another, Another, Another]),
+            (SetupFailed, [Another, Another, End]),
             (Reset, [OneMore, Same, Same]),
             (BrokerBusy, [OneMore, OneMore, End]),
             (LateRefusal, [End, End, End]),
@@ -63,7 +63,7 @@ fn the_first_failure_moves_a_client_only_if_that_costs_it_nothing_or_the_broker_
 #[test]
 fn the_wait_for_a_restart_ends() {
     check(later_attempt(3499), &[(ClosedUnread, [Another, Same, Same])]);
-    check(later_attempt(3500), &[(ClosedUnread, [Another, Another, Same])]);
+    check(later_attempt(3500), &[(ClosedUnread, [Another, Another, End])]);
     check(
         later_attempt(9999),
         &[
@@ -75,9 +75,9 @@ fn the_wait_for_a_restart_ends() {
     check(
         later_attempt(10_000),
         &[
-            (TcpRefused, [Another, Another, Another]),
-            (ConnectTimeout, [Another, Another, Another]),
-            (ClosedUnread, [Another, Another, Another]),
+            (TcpRefused, [Another, Another, Same]),
+            (ConnectTimeout, [Another, Another, Same]),
+            (ClosedUnread, [Another, Another, End]),
         ],
     );
 }
@@ -112,6 +112,26 @@ fn failures_are_in_a_row_until_the_broker_answers_or_none_comes_for_ten_seconds(
     for (start, answered, expected) in [(13, 0, 1), (14, 0, 14), (6, 5, 6), (6, 3, 1)] {
         let row = Unreachable::add(Some(first), at(start)..at(start + 3), Some(at(answered)));
         assert_eq!(row.since, at(expected), "at {start} s, with an answer at {answered} s");
+    }
+}
+
+#[test]
+fn only_a_connack_timeout_moves_a_sticky_client() {
+    for flags in 0..32 {
+        let flag = |bit: u8| flags & (1 << bit) != 0;
+        let situation = Situation {
+            destination: WithoutSession,
+            restart_time: Duration::from_secs(if flag(0) { 0 } else { 4 }),
+            has_retry_budget: flag(1),
+            is_first_attempt: flag(2),
+            was_refused: flag(3),
+            ..later_attempt(if flag(4) { 0 } else { 60_000 })
+        };
+        let before_connect = [TcpRefused, ConnectTimeout, ClosedUnread, SetupFailed];
+        let after_connect = [Reset, BrokerBusy, LateRefusal, NoConnack, ClientLeft];
+        for end in before_connect.into_iter().chain(after_connect) {
+            assert!(matches!(next_step(end, &situation), Same | End), "{end:?} {situation:?}");
+        }
     }
 }
 

@@ -6,7 +6,8 @@ use crate::balance::least_connections::{Arrival, Candidates, Choice};
 use crate::balance::row::{Row, SlotKey};
 use crate::balance::table::Survey;
 use crate::balance::{
-    Affinity, PickReason, PickRequest, PickerSettings, Policy, random_two, rendezvous, round_robin,
+    Affinity, PickReason, PickRefusal, PickRequest, PickerSettings, Policy, random_two, rendezvous,
+    round_robin,
 };
 use crate::health::unserved::FAILURE_COUNTS_FOR;
 use crate::joining::failover::{Destination, Unreachable, prevents_fallback};
@@ -36,19 +37,46 @@ impl Strategy {
 }
 
 impl Picker {
-    /// `None`: no endpoint has the precedence.
     pub(super) fn choose(
         &mut self,
         client: Arrival,
         now: f64,
         request: &PickRequest<'_>,
         survey: Survey,
-    ) -> Option<(Choice, PickReason)> {
+    ) -> Result<(Choice, PickReason), PickRefusal> {
         if let Some((key, why)) = self.strict_key(request) {
-            let (rows, best) = (self.table.listed(), self.best_rank(now));
-            let index = rendezvous::choose(rows, key, |row| Some(row.rank(now)) == best)?;
-            return Some((Choice::Row(index), why));
+            return Ok((Choice::Row(self.choose_sticky(key, request, survey)?), why));
         }
+        self.choose_freely(client, now, request, survey).ok_or(PickRefusal::NoEndpoint)
+    }
+
+    /// The broker of the key among those that are up, or else among the last resorts.
+    #[inline(never)]
+    fn choose_sticky(
+        &self,
+        key: u64,
+        request: &PickRequest<'_>,
+        survey: Survey,
+    ) -> Result<usize, PickRefusal> {
+        let rows = self.table.listed();
+        let allowed = rows.iter().filter(|row| !request.excluded.contains(&row.id));
+        let best = allowed.filter_map(|row| row.priority_if_up).min();
+        let index = rendezvous::choose(rows, key, |row| match best {
+            Some(_) => row.priority_if_up == best && !request.excluded.contains(&row.id),
+            None => row.belongs(survey.precedence),
+        });
+        let index = index.ok_or(PickRefusal::NoEndpoint)?;
+        rows[index].evaluate(&[]).map(|_| index)
+    }
+
+    /// `None`: no endpoint has the precedence.
+    fn choose_freely(
+        &mut self,
+        client: Arrival,
+        now: f64,
+        request: &PickRequest<'_>,
+        survey: Survey,
+    ) -> Option<(Choice, PickReason)> {
         let survey = if self.table.has_parts() { self.survey_before_backups(now)? } else { survey };
         let precedence = survey.precedence;
         if survey.eligible == 1 {
@@ -58,14 +86,11 @@ impl Picker {
         self.choose_by_policy(client, now, request, precedence)
     }
 
-    fn best_rank(&self, now: f64) -> Option<u32> {
-        self.table.listed().iter().map(|row| row.rank(now)).min()
-    }
-
     /// The same as without backups, while the main endpoints may only stall.
     #[inline(never)]
     fn survey_before_backups(&self, now: f64) -> Option<Survey> {
-        let (rows, best) = (self.table.listed().iter(), self.best_rank(now)?);
+        let rows = self.table.listed().iter();
+        let best = rows.clone().map(|row| row.rank(now)).min()?;
         let precedence =
             rows.clone().filter(|row| row.rank(now) == best).map(|row| row.precedence).min()?;
         Some(Survey {
@@ -77,14 +102,9 @@ impl Picker {
     /// Where the client would go if it left the broker that has `failed` it.
     pub fn destination_from(&self, failed: SlotKey, request: &PickRequest<'_>) -> Destination {
         let own = self.table.row(failed);
-        if !own.eligibility.is_good() {
-            return Destination::SamePriority;
-        }
-        let is_sticky = self.strict_key(request).is_some();
+        let is_sticky = own.priority_if_up.is_some() && self.strict_key(request).is_some();
         let others = self.table.listed().iter().filter(|row| {
-            row.key != failed
-                && (is_sticky || row.eligibility.is_good())
-                && row.evaluate(request.excluded).is_ok()
+            row.key != failed && row.eligibility.is_good() && row.evaluate(request.excluded).is_ok()
         });
         Destination::of(is_sticky, own.priority(), others.map(Row::priority).min())
     }

@@ -233,9 +233,9 @@ impl Picker {
         let chosen = self
             .table
             .survey(request.excluded, request.allows_last_resort)
-            .map(|survey| self.choose(client, now, request, survey));
+            .and_then(|survey| self.choose(client, now, request, survey));
         self.table.readmit(request.excluded);
-        let (choice, why) = chosen?.ok_or(PickRefusal::NoEndpoint)?;
+        let (choice, why) = chosen?;
         let Some(index) = choice.row() else {
             return Ok(None);
         };

@@ -251,7 +251,7 @@ impl PoolState {
             other.view.id() != id && !other.health.is_failing() && other.is_usable(&self.drains)
         });
         let next = others.map(|other| other.view.target.priority.into()).min();
-        Destination::of(self.settings.is_affinity_strict, priority.into(), next)
+        Destination::of(self.settings.is_affinity_strict && next.is_some(), priority.into(), next)
             .waits_for_restart(self.settings.thresholds.restart_time)
     }
 

@@ -238,6 +238,7 @@ impl Candidate {
             _ => self.view.eligibility(),
         };
         let Target { id, weight, priority, max_connections, .. } = self.view.target;
-        Listing { id, name, weight, priority, max_connections, eligibility }
+        let is_refusing = matches!(self.cause, Cause::Full | Cause::Failures);
+        Listing { id, name, weight, priority, max_connections, eligibility, is_refusing }
     }
 }
