@@ -7,7 +7,7 @@ use super::absent::is_excused;
 use super::api_client::{Client, ClientError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tidegate_api::closing::{ClosingMemberView, ClosingView, JobView};
+use tidegate_api::closing::{ClosingMemberView, ClosingView, JobView, SessionsView};
 use tidegate_api::lenient::Lenient;
 use tidegate_api::orders::OrderView;
 use tidegate_api::views::{MembersView, PoolsView};
@@ -165,6 +165,12 @@ impl EmptyWatch {
             awaited: self.sessions.values().map(|sessions| sessions.awaited).sum(),
             at_risk: self.sessions.values().map(|sessions| sessions.at_risk).sum(),
         }
+    }
+
+    /// The sum of a count over the members that have answered the last query.
+    pub(super) fn closed_clients(&self, count: fn(&SessionsView) -> usize) -> usize {
+        let all = self.last.sessions.iter();
+        all.filter(|view| self.addresses.iter().any(|at| view.endpoint == *at)).map(count).sum()
     }
 
     /// The members that have closed clients and do not count their sessions.

@@ -14,8 +14,10 @@ use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tidegate_api::closing::JobView;
 use tidegate_api::orders::MemberCountView;
 use tidegate_api::views::PoolView;
+use tidegate_tier::closing::job::{JobCause, JobPhase};
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::view::MemberState;
 
@@ -23,6 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// 10 s. With the probes that `init` writes, a broker is up at most 6 s after its start.
 const POLLS_MAX: u32 = 40;
+
+/// 15 s. Clients that reconnect at all do so within this time.
+const FIRST_CLIENTS_POLLS_MAX: u32 = 60;
 
 /// Which pool, and how fast.
 #[derive(Debug, Args)]
@@ -77,6 +82,7 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
         return conclude(&client, &members, args.dry_run);
     }
     let (count, mut obstacles) = (pools.len(), 0);
+    let mut started = BTreeSet::new();
     for mut sent in pools {
         let mut pool = sent.view()?;
         if let Some(rate) = args.rate {
@@ -95,12 +101,14 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
             continue;
         }
         let response = client.level(name, args.rate, &[])?;
+        started.insert(name.clone());
         lines.extend(["pool ", name, ": ", &kick_lines(&response.view()?), &left_out_lines(&pool)]);
         members.extend(response.view()?.members);
         responses.push(response.json);
     }
     report(&admin, &responses, &lines)?;
     conclude(&client, &members, args.dry_run)?;
+    await_first_clients(&client, &started)?;
     // The policy of some pools never allows levelling.
     anyhow::ensure!(obstacles == 0 || obstacles < count, "no pool can be levelled now");
     Ok(())
@@ -159,6 +167,41 @@ fn await_returning_brokers(client: &Client, args: &LevelArgs) -> anyhow::Result<
         // There is no runtime here that this could block.
         std::thread::park_timeout(POLL_INTERVAL);
     }
+    Ok(())
+}
+
+/// Each instance first closes a few clients. Fails if those do not get in again, because the run
+/// then pauses.
+fn await_first_clients(client: &Client, pools: &BTreeSet<String>) -> anyhow::Result<()> {
+    if pools.is_empty() {
+        return Ok(());
+    }
+    for _ in 0..FIRST_CLIENTS_POLLS_MAX {
+        // The run has begun, so a query that fails only ends the wait.
+        let mut jobs = client.closing().map(|closing| closing.jobs).unwrap_or_default();
+        jobs.retain(|job| {
+            job.cause == JobCause::Level.label()
+                && job.pool.as_ref().is_some_and(|pool| pools.contains(pool))
+        });
+        if let Some(JobView { pool: Some(pool), instance, why: Some(why), .. }) =
+            jobs.iter().find(|job| job.phase == JobPhase::Paused.label())
+        {
+            anyhow::bail!(
+                "rebalancing of pool {} is paused on {}: {}. It now only tries one more client every few minutes. \
+                 `tidegate why CLIENT` shows the cause; correct it, and run this command again",
+                plain(pool),
+                plain(instance),
+                plain(why)
+            );
+        }
+        if !jobs.iter().any(|job| job.awaits_first_clients) {
+            return Ok(());
+        }
+        std::thread::park_timeout(POLL_INTERVAL);
+    }
+    eprint_line(
+        "warning: the first clients have not come back with their client ids; the run goes on, and `tidegate status` shows it",
+    );
     Ok(())
 }
 

@@ -113,13 +113,31 @@ impl<'a> DrainWait<'a> {
                 counted(awaited as u64, "persistent session")
             ));
         }
+        notes.extend(self.denials());
         let silent = self.watch.silent.iter().map(plain);
         notes.extend(silent.map(|name| format!("{name} does not answer and may have more")));
         notes.join("; ")
     }
 
+    fn denials(&self) -> Option<String> {
+        let denied = self.request.map_or(0, |_| self.watch.closed_clients(|view| view.denied));
+        let clients = counted(denied as u64, "closed client");
+        (denied > 0).then(|| format!("other brokers have denied the login of {clients}"))
+    }
+
+    /// Waits up to 5 s for the clients that were closed last, so that their denials are counted.
+    /// The broker is empty already, so a query that fails only ends the wait.
+    fn await_returns(&mut self) {
+        while self.watch.closed_clients(|view| view.returning) > 0 {
+            std::thread::park_timeout(POLL_INTERVAL);
+            if self.watch.poll(&self.client).is_err() {
+                break;
+            }
+        }
+    }
+
     /// Prints what the operator should know before the broker is stopped.
-    fn conclude(&self, endpoint: &str, is_json: bool) -> anyhow::Result<()> {
+    fn conclude(&mut self, endpoint: &str, is_json: bool) -> anyhow::Result<()> {
         let members = self.client.members()?.view()?;
         warn_of_absent(&members);
         require_none_lost_elsewhere(&self.client, &members)?;
@@ -132,10 +150,15 @@ impl<'a> DrainWait<'a> {
                 "warning: persistent sessions on {name} are not counted: it or the instance that was asked runs an earlier release"
             ));
         }
+        self.await_returns();
+        if let Some(denials) = self.denials() {
+            eprint_line(&format!("warning: {denials}; `tidegate why CLIENT` shows the cause"));
+        }
+        let denied = self.watch.closed_clients(|view| view.denied);
         let at_risk = self.watch.sessions().at_risk;
         if is_json {
             return print_line(
-                &json!({ "endpoint": endpoint, "connections": 0, "sessions_at_risk": at_risk })
+                &json!({ "endpoint": endpoint, "connections": 0, "sessions_at_risk": at_risk, "denied": denied })
                     .to_string(),
             );
         }

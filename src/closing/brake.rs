@@ -31,6 +31,17 @@ impl Closer {
         is_open
     }
 
+    /// Closes a connection at once, and follows its client for the count of denials. One that is
+    /// denied tries again, so the other members need not know it for its first attempt.
+    pub(super) fn close_and_follow(&self, key: &JobKey, connection: &SelectedConnection) -> bool {
+        let client = connection.chosen.client_key();
+        let is_closed = self.close(key.cause, connection);
+        if let Some((id, connected_at)) = client.filter(|_| is_closed) {
+            self.wills.expect_move(key.tag(), id, connected_at);
+        }
+        is_closed
+    }
+
     pub(super) fn close_announced(&self, announced: &mut AnnouncedCloses) {
         for (cause, connection) in std::mem::take(announced).into_values() {
             self.close(cause, &connection);

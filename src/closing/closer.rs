@@ -18,7 +18,7 @@ use tidegate_runtime::clock::now;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::down::AskedHosts;
-use tidegate_tier::closing::job::{JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
+use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
 use tidegate_tier::closing::rate::PeerJobs;
 use tidegate_tier::closing::table::{JobRequest, JobTable, STEP};
 use tokio::sync::Notify;
@@ -134,7 +134,7 @@ impl Closer {
     }
 
     /// Comes before any job is submitted, because returns that arrived during a sleep belong to jobs that have ended.
-    fn record_returns(&self) {
+    pub(super) fn record_returns(&self) {
         for outcome in self.wills.take_moves() {
             self.table.lock().record_return(outcome);
         }
@@ -157,6 +157,7 @@ impl Closer {
                 |cause, connection| limits.close_rate(cause, &connection.chosen),
                 |key, connection, brake| match brake {
                     Some(brake) => self.announce(key, connection, brake, announced),
+                    None if key.cause == JobCause::Empty => self.close_and_follow(key, &connection),
                     None => self.close(key.cause, &connection),
                 },
             );

@@ -82,7 +82,9 @@ impl Closer {
         }
         // Also if this instance closes none, because another run would count clients that are still reconnecting.
         let connections = self.choose(pool, &run, Duration::ZERO);
-        Ok(self.start(pool, run, connections, rate, JobPace::Rate))
+        // The operator may have corrected what has paused the last run.
+        self.table.lock().forget(&key(name));
+        Ok(self.start(pool, run, connections, rate))
     }
 
     /// How many connections of the tier [`Self::level`] would move.
@@ -115,7 +117,7 @@ impl Closer {
             {
                 let connections = self.choose(pool, &run, REST);
                 if !connections.is_empty() {
-                    self.start(pool, run, connections, None, JobPace::Braked);
+                    self.start(pool, run, connections, None);
                 }
             }
         }
@@ -195,7 +197,6 @@ impl Closer {
         LevelRun { state, plan }: LevelRun,
         connections: VecDeque<SelectedConnection>,
         given_rate: Option<u32>,
-        pace: fn(u32) -> JobPace,
     ) -> usize {
         if !connections.is_empty() {
             let (pool, connections, of_tier) = (pool.name(), connections.len(), plan.connections);
@@ -218,7 +219,7 @@ impl Closer {
         self.submit(CloseJob {
             key: key(pool.name()),
             selection: Selection::Once(connections),
-            pace: pace(rate),
+            pace: JobPace::Braked(rate),
             admission: AdmissionRule::of_command(given_rate),
             until: Box::new(until),
         })

@@ -9,7 +9,8 @@ use tidegate_api::closing::{ClosingMemberView, JobView, SessionsView};
 use tidegate_relay::wills::SessionsAway;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families, LiveCollector, Metrics};
-use tidegate_tier::closing::job::{JobCause, JobPhase};
+use tidegate_tier::closing::empty::Returns;
+use tidegate_tier::closing::job::{JobCause, JobKey, JobPhase};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::view::{Member, MemberState};
 
@@ -60,6 +61,7 @@ impl Closer {
             reason: close_reason(key.cause).label().to_owned(),
             phase: job.phase().label().to_owned(),
             why: job.pause().map(|pause| pause.to_string()),
+            awaits_first_clients: table.awaits_first_clients(key),
             rate: job.current_rate(),
             left: job.connections.len(),
             closed: job.closed(),
@@ -68,22 +70,32 @@ impl Closer {
         views.collect()
     }
 
-    /// The kept sessions that this instance has left on the `drained` endpoints.
+    /// What has become of the clients that this instance has closed on the `drained` endpoints.
     pub(crate) fn sessions(
         &self,
         instance: &str,
         drained: &BTreeSet<EndpointId>,
     ) -> Vec<SessionsView> {
+        self.record_returns();
+        let pools = self.pools.now();
         let views = drained.iter().map(|endpoint| {
             let SessionsAway { awaited, overdue } = self.wills.sessions_away(*endpoint);
+            let returns: Vec<_> = (pools.counted())
+                .map(|running| JobKey::of_pool(JobCause::Empty, running.pool.name()))
+                .filter_map(|key| self.table.lock().returns(&key.with_target(endpoint)).copied())
+                .collect();
             SessionsView {
                 instance: instance.to_owned(),
                 endpoint: (*endpoint).into(),
                 awaited,
                 overdue,
+                returning: returns.iter().map(|returns| returns.returning(now())).sum(),
+                denied: returns.iter().map(Returns::denied).sum(),
             }
         });
-        views.filter(|view| view.awaited + view.overdue > 0).collect()
+        views
+            .filter(|view| view.awaited + view.overdue + view.returning + view.denied > 0)
+            .collect()
     }
 
     /// This instance and all others, with those of the `drained` endpoints that each of them uses.

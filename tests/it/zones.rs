@@ -181,8 +181,9 @@ on_down_grace = "0s"
     assert_eq!(json(&rig, "/api/v1/pools/spare").await["level"]["connections"], 4);
     let (status, body) = http_request(rig.admin(), "POST", "/api/v1/pools/spare/level").await;
     assert_eq!(status, 200, "{body}");
-    wait::until("the backup is empty", || backup.open() == 0).await;
+    wait::until("the first three clients are closed", || backup.open() == 1).await;
     let back = connect(&dialer, 4..8).await;
+    wait::until("the backup is empty", || backup.open() == 0).await;
     assert_eq!(spare(&rig).await.map(|(count, ..)| count), [6, 0]);
     drop((clients, more, back, first));
 }

@@ -25,6 +25,8 @@ pub struct JobView {
     pub phase: String,
     /// Why it is paused.
     pub why: Option<String>,
+    /// It closes only a few clients until those have got in again.
+    pub awaits_first_clients: bool,
     /// The most connections that it closes per second, over the tier.
     pub rate: u32,
     /// Connections that this instance has yet to close.
@@ -44,7 +46,7 @@ impl JobView {
     }
 }
 
-/// The clients with kept sessions that one instance has closed to empty a broker, and that are not back.
+/// The clients that one instance has closed to empty a broker, and that are not back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -53,10 +55,14 @@ pub struct SessionsView {
     pub instance: String,
     /// The broker.
     pub endpoint: Lenient<EndpointId>,
-    /// Those that were closed less than `goodbye.hold` ago.
+    /// Those with kept sessions that were closed less than `goodbye.hold` ago.
     pub awaited: usize,
-    /// The others, for ten minutes.
+    /// The others with kept sessions, for ten minutes.
     pub overdue: usize,
+    /// All that have not tried to connect again, until 5 s after the last close.
+    pub returning: usize,
+    /// Those whose next login was denied.
+    pub denied: usize,
 }
 
 /// A member, for a command that waits until a broker is empty.

@@ -287,6 +287,7 @@ impl AdminBackend for FakeBackend {
 
     fn closing(&self) -> ClosingView {
         let job = JobView {
+            awaits_first_clients: false,
             why: None,
             instance: "lb-1".into(),
             cause: "empty".into(),

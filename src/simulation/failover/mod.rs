@@ -85,7 +85,6 @@ fn the_fallback_starts_when_every_broker_fails_its_clients() {
 }
 
 #[test]
-#[should_panic(expected = "seeds fail")]
 fn no_failover_does_harm_in_any_kind_of_pool() {
     let seeds = Seeds::of("no_failover", SEEDS);
     let all = seeds.play(judge);

@@ -1,13 +1,16 @@
-//! The brake of a job that no operator has started, and whose clients could stay: it moves a few clients first, and pauses while closed clients come back and do not
-//! get in.
+//! The brake of a job whose clients could stay: it moves a few clients first, and pauses while
+//! closed clients come back and do not get in.
 //!
 //! Such a job assumes that its clients are better off at another broker. That is wrong while EMQX has not declared a split: the other nodes
 //! are healthy, and leave exactly these clients unanswered. Only the clients themselves can show it, so the brake follows each of them by
 //! its client id, on whichever member it comes back.
 //!
 //! A client that does not come back is no evidence. The brake waits for such clients for a limited time in all, and never pauses for them.
-//! Nor is one whose password has expired: the oldest connections are closed first, and a few of them would stop the job for all.
+//!
+//! A denied login counts only in a job that [need not run](JobCause::is_optional). In the others, a
+//! few expired passwords would keep the whole fleet on a broker that is dead or cut off.
 
+use super::job::JobCause;
 use crate::wills::ComebackStage;
 use crate::wills::table::{EntryNumber, MOVE_TIME, MoveOutcome};
 use std::collections::VecDeque;
@@ -34,7 +37,10 @@ const TRY_INTERVAL_MAX: Duration = Duration::from_secs(MOVE_TIME.as_secs() * 4 /
 
 /// Why a job is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{unserved} of the last {returned} closed clients that came back got no broker")]
+#[error(
+    "{unserved} of the last {returned} closed clients that came back {}",
+    if *.has_denials { "were denied or got no broker" } else { "got no broker" }
+)]
 pub struct BrakePause {
     /// When it began.
     pub since: Instant,
@@ -42,6 +48,8 @@ pub struct BrakePause {
     pub unserved: usize,
     /// The latest clients that came back.
     pub returned: usize,
+    /// Brokers have denied the logins of closed clients.
+    pub has_denials: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +61,9 @@ struct Paused {
 /// The brake of one job on one member. It outlives the job, which may end and begin again while its clients are still locked out.
 #[derive(Clone, Debug)]
 pub struct MoveBrake {
+    cause: JobCause,
+    /// Clients whose denials count against the job.
+    denied: usize,
     /// Clients that were closed and have not got in.
     under_way: usize,
     under_way_max: usize,
@@ -69,13 +80,15 @@ pub struct MoveBrake {
 }
 
 impl MoveBrake {
-    /// `patience`: the most that the job waits in all for clients that have not come back.
-    pub const fn new(patience: Duration, now: Instant) -> Self {
+    /// The brake of a job that has closed no client yet.
+    pub const fn new(cause: JobCause, now: Instant) -> Self {
         Self {
+            cause,
+            denied: 0,
             under_way: 0,
             under_way_max: FIRST_CLIENTS,
             arrived: 0,
-            patience,
+            patience: cause.patience(),
             returned: VecDeque::new(),
             last: None,
             paused: None,
@@ -86,12 +99,12 @@ impl MoveBrake {
 
     /// The job begins again. Clients that got in prove nothing about now. If it was to pause, those that are still locked out count as its
     /// first ones.
-    pub fn restart(&mut self, patience: Duration, now: Instant) {
+    pub fn restart(&mut self, now: Instant) {
         let was_going_well = self.is_going_well();
         let mut returned = std::mem::take(&mut self.returned);
         returned.retain(|(_, is_in)| !is_in && !was_going_well);
         let paused = self.paused.filter(|_| !returned.is_empty());
-        *self = Self { under_way: returned.len(), returned, paused, ..Self::new(patience, now) };
+        *self = Self { under_way: returned.len(), returned, paused, ..Self::new(self.cause, now) };
     }
 
     /// When the job last ran.
@@ -109,13 +122,14 @@ impl MoveBrake {
     /// A closed client has come back.
     pub fn record_return(&mut self, outcome: MoveOutcome) {
         let MoveOutcome { client, stage, is_first, .. } = outcome;
-        if stage == ComebackStage::Denied {
+        if stage == ComebackStage::Denied && !self.cause.is_optional() {
             self.under_way = self.under_way.saturating_sub(1);
             self.returned.retain(|(known, _)| *known != client);
             // It has shown nothing, so another one takes its place.
             self.is_try_due |= self.paused.is_some() && self.last == Some((client, false));
             return;
         }
+        self.denied += usize::from(stage == ComebackStage::Denied);
         let is_in = stage == ComebackStage::Accepted;
         if is_in {
             self.under_way = self.under_way.saturating_sub(1);
@@ -172,8 +186,18 @@ impl MoveBrake {
     /// The pause, if it has lasted long enough to be shown.
     pub fn pause(&self) -> Option<BrakePause> {
         let since = self.paused?.since;
-        let pause = BrakePause { since, unserved: self.unserved(), returned: self.returned.len() };
-        (self.reviewed_at >= since + SHOWN_AFTER).then_some(pause)
+        let is_shown = self.denied >= FIRST_CLIENTS || self.reviewed_at >= since + SHOWN_AFTER;
+        is_shown.then(|| BrakePause {
+            since,
+            unserved: self.unserved(),
+            returned: self.returned.len(),
+            has_denials: self.denied > 0,
+        })
+    }
+
+    /// Whether the first clients have yet to show that they get in.
+    pub const fn awaits_first_clients(&self) -> bool {
+        self.under_way_max == FIRST_CLIENTS && (self.arrived < FIRST_CLIENTS || self.denied > 0)
     }
 
     fn is_going_well(&self) -> bool {

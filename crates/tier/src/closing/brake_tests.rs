@@ -6,8 +6,6 @@ use crate::fixtures::start;
 use ComebackStage::{Accepted, Denied, Unserved};
 use std::collections::BTreeMap;
 
-const PATIENCE: Duration = Duration::from_secs(30);
-
 /// The job's rate, in each step.
 const RATE: usize = 50;
 
@@ -33,9 +31,13 @@ struct Run {
 
 impl Run {
     fn new() -> Self {
+        Self::of(JobCause::CutOff)
+    }
+
+    fn of(cause: JobCause) -> Self {
         let began = start();
         Self {
-            brake: MoveBrake::new(PATIENCE, began),
+            brake: MoveBrake::new(cause, began),
             began,
             step: 0,
             closed: 0,
@@ -131,6 +133,27 @@ fn expired_passwords_of_the_oldest_clients_do_not_stop_the_job() {
 }
 
 #[test]
+fn denied_clients_pause_a_job_that_need_not_run() {
+    for cause in [JobCause::Fallback, JobCause::Level] {
+        let mut run = Run::of(cause);
+        assert_eq!(run.until(2, |_| Fate::Expired(10, 11)), FIRST_CLIENTS);
+        assert!(run.brake.pause().is_some_and(|pause| pause.has_denials));
+        assert_eq!(run.until(60, |_| Fate::Expired(10, 11)), FIRST_CLIENTS);
+        assert_eq!(run.until(120, |_| Fate::Expired(10, 11)), FIRST_CLIENTS + 1);
+        assert!(run.until(160, |_| Fate::In(10)) > 1000, "the passwords are back");
+    }
+}
+
+#[test]
+fn a_few_expired_passwords_do_not_pause_a_job_that_need_not_run() {
+    let mut run = Run::of(JobCause::Fallback);
+    assert!(run.brake.awaits_first_clients());
+    let fate = |number| if number % 20 == 0 { Fate::Expired(10, 11) } else { Fate::In(10) };
+    assert!(run.until(30, fate) > 5000);
+    assert!(run.brake.pause().is_none() && !run.brake.awaits_first_clients());
+}
+
+#[test]
 fn two_clients_that_are_locked_out_do_not_pause_a_fleet_that_changes_its_ids() {
     let fate = |client| if client < 2 { Fate::Out(10) } else { Fate::Away };
     assert!(Run::new().until(35, fate) > 1000);
@@ -160,11 +183,11 @@ fn a_job_that_begins_again_closes_nobody_while_its_former_clients_are_locked_out
     let mut run = Run::new();
     for second in 1..10 {
         assert_eq!(run.until(5 * second, |_| Fate::Out(15)), 3);
-        run.brake.restart(PATIENCE, run.now());
+        run.brake.restart(run.now());
     }
     let mut run = Run::new();
     let closed = run.until(20, |client| if client < 5000 { Fate::In(1) } else { Fate::Away });
-    run.brake.restart(PATIENCE, run.now());
+    run.brake.restart(run.now());
     assert_eq!(run.until(40, |_| Fate::Out(15)), closed + 3, "earlier successes do not count");
 }
 
@@ -173,7 +196,7 @@ fn a_few_refused_devices_of_a_run_that_went_well_do_not_pause_the_next() {
     let mut run = Run::new();
     let fate = |client| if client % 20 == 19 { Fate::Out(1) } else { Fate::In(1) };
     let closed = run.until(10, fate);
-    run.brake.restart(PATIENCE, run.now());
+    run.brake.restart(run.now());
     assert!(run.until(20, fate) > closed + 1000);
 }
 

@@ -1,6 +1,9 @@
-//! When a member may empty a broker. The request and the drain travel separately, so either may arrive first, late or not at all.
+//! When a member may empty a broker, and what becomes of the clients. The request and the drain
+//! travel separately, so either may arrive first, late or not at all.
 
 use super::job::JobPhase;
+use crate::wills::ComebackStage;
+use crate::wills::table::{MOVE_TIME, MoveOutcome};
 use std::time::{Duration, Instant};
 
 /// How long a request waits for its drain. A lost push is repaired after a heartbeat, which takes a fraction of this.
@@ -33,6 +36,49 @@ impl DrainGate {
         } else {
             JobPhase::closing_while(is_drained)
         }
+    }
+}
+
+/// Most client libraries reconnect within this time.
+const RETURN_TIME: Duration = Duration::from_secs(5);
+
+/// Counts what becomes of the clients that `empty` closes on one member. It is an order, so it goes
+/// on if they are denied, but the operator has to know.
+#[derive(Clone, Copy, Debug)]
+pub struct Returns {
+    away: usize,
+    denied: usize,
+    closed_at: Instant,
+}
+
+impl Returns {
+    pub(super) const fn new(now: Instant) -> Self {
+        Self { away: 0, denied: 0, closed_at: now }
+    }
+
+    pub(super) const fn record_close(&mut self, now: Instant) {
+        self.away += 1;
+        self.closed_at = now;
+    }
+
+    pub(super) fn record_return(&mut self, outcome: MoveOutcome) {
+        self.away = self.away.saturating_sub(outcome.is_first.into());
+        self.denied += usize::from(outcome.stage == ComebackStage::Denied);
+    }
+
+    /// Whether no further client is followed.
+    pub(super) fn is_outdated(&self, now: Instant) -> bool {
+        now > self.closed_at + MOVE_TIME
+    }
+
+    /// The clients whose next login a broker has denied.
+    pub const fn denied(&self) -> usize {
+        self.denied
+    }
+
+    /// The clients that are not back, while they can still be expected.
+    pub fn returning(&self, now: Instant) -> usize {
+        if now < self.closed_at + RETURN_TIME { self.away } else { 0 }
     }
 }
 

@@ -53,6 +53,12 @@ impl JobCause {
         )
     }
 
+    /// Whether the job need not run, because its clients are served where they are. A client that
+    /// is denied afterwards has then lost its connection through the job.
+    pub const fn is_optional(self) -> bool {
+        matches!(self, Self::Fallback | Self::Level)
+    }
+
     /// The pace of a job that no operator has started. A brake would protect nobody at a broker that is about to close its clients anyway.
     pub const fn automatic_pace(self, rate: u32) -> JobPace {
         match self {
@@ -117,7 +123,7 @@ impl JobKey {
 pub enum JobPace {
     /// At most this many per second over the tier.
     Rate(u32),
-    /// The same with a [`MoveBrake`](super::brake::MoveBrake), for a job that no operator has started.
+    /// The same with a [`MoveBrake`](super::brake::MoveBrake), for a job whose clients could stay.
     Braked(u32),
     /// The same as `Rate`, but this member takes up to the whole rate if its share would miss the deadline.
     RateUntil {

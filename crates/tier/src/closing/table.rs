@@ -4,6 +4,7 @@
 
 use super::admission::{AdmissionRule, CloseAllowance, shown_rate};
 use super::brake::{BrakePause, MoveBrake};
+use super::empty::Returns;
 use super::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
 use super::rate::{JobReport, PeerJobs};
 use super::schedule::CloseSchedule;
@@ -146,13 +147,20 @@ pub struct JobTable<C, R> {
     jobs: BTreeMap<JobKey, Job<C, R>>,
     /// By the tag of their job.
     brakes: BTreeMap<u32, MoveBrake>,
+    /// What has become of the clients of each `empty`, by the tag of its job.
+    returns: BTreeMap<u32, Returns>,
     rng: fastrand::Rng,
 }
 
 impl<C, R> JobTable<C, R> {
     /// The seed should differ between members, so that they do not close at the same moments.
     pub fn new(seed: u64) -> Self {
-        Self { jobs: BTreeMap::new(), brakes: BTreeMap::new(), rng: fastrand::Rng::with_seed(seed) }
+        Self {
+            jobs: BTreeMap::new(),
+            brakes: BTreeMap::new(),
+            returns: BTreeMap::new(),
+            rng: fastrand::Rng::with_seed(seed),
+        }
     }
 
     /// All jobs, by key.
@@ -172,7 +180,11 @@ impl<C, R> JobTable<C, R> {
 
     /// Adds a job, or replaces the one with the same key. An unfinished one keeps its progress, so repeating a request gains no speed.
     pub fn submit(&mut self, request: JobRequest<C, R>, peers: &PeerJobs, now: Instant) {
-        let JobRequest { key, pace, admission, connections, rule } = request;
+        let JobRequest { key, pace, admission, mut connections, rule } = request;
+        if key.cause.is_optional() {
+            // The brake needs a fair sample, and the oldest connections have the oldest passwords.
+            self.rng.shuffle(connections.make_contiguous());
+        }
         let (rate, schedule) = match pace {
             JobPace::Rate(rate) | JobPace::Braked(rate) | JobPace::RateUntil { rate, .. } => {
                 (rate, None)
@@ -203,9 +215,13 @@ impl<C, R> JobTable<C, R> {
         };
         if matches!(pace, JobPace::Braked(_)) && !self.jobs.contains_key(&key) {
             self.brakes.retain(|_, brake| now < brake.reviewed_at() + MOVE_TIME);
-            let patience = key.cause.patience();
             let brake = self.brakes.entry(key.tag());
-            brake.or_insert_with(|| MoveBrake::new(patience, now)).restart(patience, now);
+            brake.or_insert_with(|| MoveBrake::new(key.cause, now)).restart(now);
+        }
+        if key.cause == JobCause::Empty && !self.jobs.contains_key(&key) {
+            let running: Vec<_> = self.jobs.keys().map(JobKey::tag).collect();
+            self.returns.retain(|tag, returns| running.contains(tag) || !returns.is_outdated(now));
+            self.returns.insert(key.tag(), Returns::new(now));
         }
         if let Some(former) = self.unfinished(&key, peers) {
             let Job { allowance, since, closed, closed_at, stepped_at, credit, .. } = *former;
@@ -219,13 +235,33 @@ impl<C, R> JobTable<C, R> {
         self.jobs.remove(key)
     }
 
+    /// Removes a job and its brake, so that the next one with this key begins afresh.
+    pub fn forget(&mut self, key: &JobKey) {
+        self.jobs.remove(key);
+        self.brakes.remove(&key.tag());
+    }
+
+    /// Whether this job closes only a few clients until those have got in.
+    pub fn awaits_first_clients(&self, key: &JobKey) -> bool {
+        self.get(key).is_some_and(Job::is_closing)
+            && self.brakes.get(&key.tag()).is_some_and(MoveBrake::awaits_first_clients)
+    }
+
+    /// What has become of the clients of an `empty`. This outlives the job.
+    pub fn returns(&self, key: &JobKey) -> Option<&Returns> {
+        self.returns.get(&key.tag())
+    }
+
     /// All jobs, for the caller to select their connections again.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&JobKey, &mut Job<C, R>)> {
         self.jobs.iter_mut()
     }
 
-    /// A client has come back that a braked job has closed.
+    /// A client has come back that `empty` or a braked job has closed.
     pub fn record_return(&mut self, outcome: MoveOutcome) {
+        if let Some(returns) = self.returns.get_mut(&outcome.job) {
+            returns.record_return(outcome);
+        }
         if let Some(brake) = self.brakes.get_mut(&outcome.job) {
             brake.record_return(outcome);
         }
@@ -291,6 +327,8 @@ impl<C, R> JobTable<C, R> {
             };
             let mut due = job.due(rate_max.min(f64::from(job.rate)) * share, now);
             let mut brake = job.brake(key, &mut self.brakes);
+            let is_empty = key.cause == JobCause::Empty;
+            let mut returns = is_empty.then(|| self.returns.get_mut(&key.tag())).flatten();
             let rate_min = job.admission.rate_min(job.connections.len(), now);
             while due > 0
                 && brake.as_deref().is_none_or(MoveBrake::allows_close)
@@ -309,6 +347,9 @@ impl<C, R> JobTable<C, R> {
                     due -= 1;
                     job.closed += 1;
                     job.closed_at = Some(now);
+                    if let Some(returns) = &mut returns {
+                        returns.record_close(now);
+                    }
                 }
             }
         }

@@ -221,6 +221,26 @@ fn a_paused_job_leaves_the_rate_to_others_and_still_tries_a_client_after_a_minut
 }
 
 #[test]
+fn empty_goes_on_and_counts_its_denied_clients() {
+    use crate::wills::ComebackStage::{Accepted, Denied};
+    let key = JobKey::new(JobCause::Empty);
+    let mut member = Member::new();
+    member.submit(key.clone(), JobPace::Rate(10), 30, JobPhase::Closing);
+    let mut closed = 0;
+    for number in 0..20 {
+        closed += member.step(STEP);
+        let client = crate::wills::table::EntryNumber::for_test(number);
+        let stage = if number < 15 { Denied } else { Accepted };
+        member.table.record_return(MoveOutcome { job: key.tag(), client, stage, is_first: true });
+    }
+    assert_eq!(closed + member.run(2), 30);
+    assert!(member.table.get(&key).is_none());
+    let returns = *member.table.returns(&key).unwrap();
+    assert_eq!((returns.denied(), returns.returning(member.now)), (15, 10));
+    assert_eq!(returns.returning(member.now + Duration::from_secs(5)), 0);
+}
+
+#[test]
 fn a_job_follows_the_limit_of_admission_as_it_changes() {
     let mut member = Member::new();
     member.submit(KICK, JobPace::Rate(500), 50_000, JobPhase::Closing);
