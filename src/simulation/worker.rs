@@ -228,7 +228,7 @@ impl Dialer for SimulatedDialer<'_> {
         }
         if self.world.brokers.lock().down.contains(&broker) {
             *self.first_attempt_from.lock() = None;
-            return Err(ConnectFailure::Refused);
+            return Err(ConnectFailure::TcpRefused);
         }
         Ok(SimulatedLink { broker, paced, login: None, side: None, is_watched: None })
     }
@@ -249,7 +249,7 @@ impl Dialer for SimulatedDialer<'_> {
             }
             Answer::Refused(Refusal::Connack(code @ (BAD_PASSWORD | NOT_AUTHORIZED))) => {
                 self.world.brokers.lock().denials.push((now_ms(), self.link.device));
-                BrokerVerdict::Refused(code)
+                BrokerVerdict::LoginDenied(code)
             }
             Answer::Refused(Refusal::Connack(code)) => {
                 let kind = ConnectFailure::ConnackUnavailable(code);

@@ -101,7 +101,8 @@ pub enum ProbeResult {
 )]
 pub enum ConnectFailure {
     /// TCP connection refused or unreachable.
-    Refused,
+    #[serde(rename = "Refused")]
+    TcpRefused,
     /// TCP connect took longer than `connect_timeout`.
     DialTimeout,
     /// Closed before the CONNACK, and the broker may have read the CONNECT.
@@ -141,7 +142,7 @@ impl ConnectFailure {
     /// Position in tables and metrics.
     pub const fn index(self) -> usize {
         match self {
-            Self::Refused => 0,
+            Self::TcpRefused => 0,
             Self::DialTimeout => 1,
             Self::ClosedBeforeConnack | Self::ClosedUnread => 2,
             Self::ConnackTimeout => 3,
@@ -160,7 +161,7 @@ impl ConnectFailure {
 
     /// Whether there was no TCP connection, which a probe can see as well.
     pub const fn is_unreachable(self) -> bool {
-        matches!(self, Self::Refused | Self::DialTimeout)
+        matches!(self, Self::TcpRefused | Self::DialTimeout)
     }
 
     /// Whether a broker has read the CONNECT and turned the client away. That has cost a login.
@@ -180,14 +181,14 @@ impl ConnectFailure {
     /// Whether it counts against the endpoint by itself. Any other failure counts only if another broker then accepts the same client. It may
     /// be the client's own, as with a quota or a wrong path, or common to all brokers, as with a timeout.
     pub const fn blames_at_once(self) -> bool {
-        matches!(self, Self::Refused | Self::TlsFailed)
+        matches!(self, Self::TcpRefused | Self::TlsFailed)
     }
 
     /// Whether other clients might not have failed like this.
     pub const fn may_be_the_clients_fault(self) -> bool {
         match self {
             Self::ConnackUnavailable(code) => !is_evacuation(code),
-            Self::Refused | Self::DialTimeout | Self::TlsFailed | Self::Local => false,
+            Self::TcpRefused | Self::DialTimeout | Self::TlsFailed | Self::Local => false,
             Self::UpgradeRefused(_)
             | Self::ClosedBeforeConnack
             | Self::ClosedUnread
@@ -217,7 +218,7 @@ impl ConnectFailure {
     /// The likely cause if all attempts fail like this, as a question. Empty if the description is enough.
     pub const fn hint(self) -> &'static str {
         match self {
-            Self::Refused => "does the brokers' MQTT listener run on that port?",
+            Self::TcpRefused => "does the brokers' MQTT listener run on that port?",
             Self::DialTimeout => "are the brokers reachable?",
             Self::ClosedBeforeConnack => {
                 "does proxy_protocol match the brokers' listener? do their logins work?"
@@ -266,7 +267,7 @@ const fn is_full(status: u16) -> bool {
 impl fmt::Display for ConnectFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Refused => f.write_str("connection refused"),
+            Self::TcpRefused => f.write_str("connection refused"),
             Self::DialTimeout => f.write_str("connect timed out"),
             Self::ClosedBeforeConnack | Self::ClosedUnread => f.write_str("closed before CONNACK"),
             Self::ConnackTimeout => f.write_str("no CONNACK in time"),
@@ -306,7 +307,7 @@ mod tests {
     #[test]
     fn a_failure_has_a_description_and_a_hint() {
         for (failure, text, hint) in [
-            (ConnectFailure::Refused, "connection refused", "run on that port"),
+            (ConnectFailure::TcpRefused, "connection refused", "run on that port"),
             (ConnectFailure::DialTimeout, "connect timed out", "reachable"),
             (
                 ConnectFailure::ClosedBeforeConnack,

@@ -237,7 +237,7 @@ mod tests {
             (stranger(0), true),
             (stranger(REFUSED_MAX), false),
             (ClientEnd { was_served: true, ..stranger(0) }, false),
-            (ClientEnd { failure: Some(ConnectFailure::Refused), ..stranger(0) }, false),
+            (ClientEnd { failure: Some(ConnectFailure::TcpRefused), ..stranger(0) }, false),
         ] {
             let ends = RecentEnds::of((0..REFUSED_MAX).map(stranger).chain([last]).collect());
             assert_eq!(ends.are_failures_of_strangers(), expected);

@@ -46,7 +46,7 @@ impl Shadow {
             4 => {
                 if let Some(at) = self.live.iter().position(|(_, pending)| *pending) {
                     let (picked, _) = self.live.swap_remove(at);
-                    self.picker.failed(picked.key, ConnectFailure::Refused, self.now);
+                    self.picker.failed(picked.key, ConnectFailure::TcpRefused, self.now);
                 }
             }
             5..=7 => {

@@ -250,7 +250,7 @@ fn refusals_name_what_ends_soonest() {
     assert_eq!(picker.pick(now, &excluding).unwrap_err(), PickRefusal::Excluded);
     let first = picker.pick(now, &from(1)).unwrap();
     assert_eq!(picker.pick(now, &from(1)).unwrap_err(), PickRefusal::Full);
-    picker.failed(first.key, ConnectFailure::Refused, now);
+    picker.failed(first.key, ConnectFailure::TcpRefused, now);
     picker.set_endpoints(&[Listing { eligibility: Eligibility::Closed, ..listing(0) }]);
     assert_eq!(picker.pick(now, &from(1)).unwrap_err(), PickRefusal::NoEndpoint);
 }
@@ -271,7 +271,7 @@ fn an_endpoint_without_a_better_one_gets_a_burst_at_once_whatever_its_past_is() 
         let mut picker = picker_of(0, settings(), now);
         picker.set_endpoints(&[Listing { eligibility, ..listing(0) }]);
         let picked = picker.pick(now, &from(1)).unwrap();
-        picker.failed(picked.key, ConnectFailure::Refused, now);
+        picker.failed(picked.key, ConnectFailure::TcpRefused, now);
         picker.pick(now, &from(1)).unwrap();
         let later = now + Duration::from_secs(1);
         let mut picks = (0..400).map(|_| picker.pick(later, &from(1)).unwrap());

@@ -383,7 +383,7 @@ fn a_client_that_gives_up_waiting_leaves_no_count() {
     let mut ready = Vec::new();
     picker.serve(now, &mut ready);
     assert!(ready.is_empty());
-    picker.failed(picks[0].key, ConnectFailure::Refused, now);
+    picker.failed(picks[0].key, ConnectFailure::TcpRefused, now);
     picker.serve(now, &mut ready);
     assert_eq!(ready, [(ticket(1), Turn::Connect)], "first come, first served");
     picker.release(picks[1].key, true);

@@ -28,7 +28,7 @@ pub enum FailureKind {
 impl From<ConnectFailure> for FailureKind {
     fn from(failure: ConnectFailure) -> Self {
         match failure {
-            ConnectFailure::Refused => Self::NotListening,
+            ConnectFailure::TcpRefused => Self::NotListening,
             ConnectFailure::ClosedUnread => Self::Closes,
             ConnectFailure::ClosedBeforeConnack => Self::ClosesAfterConnect,
             ConnectFailure::ConnackUnavailable(CONNECTION_RATE_EXCEEDED) => Self::RateExceeded,

@@ -315,12 +315,12 @@ fn a_pool_in_a_chain_is_passed_by_the_clients_of_the_pools_before_it() {
 #[test]
 fn a_client_is_suspected_if_any_broker_has_read_its_connect() {
     use crate::event::ConnectFailure::{
-        ClosedBeforeConnack, ConnackTimeout, ConnackUnavailable, DialTimeout, Refused,
+        ClosedBeforeConnack, ConnackTimeout, ConnackUnavailable, DialTimeout, TcpRefused,
     };
     for (failures, cause, rejected) in [
         (&[][..], Unreachable, false),
-        (&[Refused, DialTimeout, ConnackUnavailable(0x9c)], Unreachable, false),
-        (&[Refused, ClosedBeforeConnack], Failed, false),
+        (&[TcpRefused, DialTimeout, ConnackUnavailable(0x9c)], Unreachable, false),
+        (&[TcpRefused, ClosedBeforeConnack], Failed, false),
         (&[ConnackTimeout], Failed, false),
         (&[ConnackUnavailable(0x97)], Failed, true),
         (&[ClosedBeforeConnack, ConnackUnavailable(0x89)], Failed, true),

@@ -407,7 +407,7 @@ mod tests {
         }
 
         fn eject(&mut self, seconds: f64) -> f64 {
-            while !self.fail(seconds, ConnectFailure::Refused) {}
+            while !self.fail(seconds, ConnectFailure::TcpRefused) {}
             match self.outlier.phase() {
                 OutlierPhase::Ejected { until } => {
                     until.duration_since(self.at(seconds)).as_secs_f64()
@@ -420,7 +420,7 @@ mod tests {
     #[test]
     fn ejects_at_the_configured_number_in_a_row() {
         for failure in [
-            ConnectFailure::Refused,
+            ConnectFailure::TcpRefused,
             ConnectFailure::ClosedBeforeConnack,
             ConnectFailure::ConnackUnavailable(0x97),
             ConnectFailure::NotMqtt(b'H'),
@@ -437,21 +437,21 @@ mod tests {
         let mut fixture = Fixture::new();
         for round in 0..100 {
             fixture.context.client = ClientKey::of(["a", "b"][round % 2]);
-            assert!(!fixture.fail(0.0, ConnectFailure::Refused));
+            assert!(!fixture.fail(0.0, ConnectFailure::TcpRefused));
         }
         fixture.context.client = ClientKey::of("c");
-        assert!(fixture.fail(0.0, ConnectFailure::Refused), "a third one");
+        assert!(fixture.fail(0.0, ConnectFailure::TcpRefused), "a third one");
     }
 
     #[test]
     fn a_success_resets_the_consecutive_failures() {
         let mut fixture = Fixture::new();
-        fixture.fail(0.0, ConnectFailure::Refused);
-        fixture.fail(0.1, ConnectFailure::Refused);
+        fixture.fail(0.0, ConnectFailure::TcpRefused);
+        fixture.fail(0.1, ConnectFailure::TcpRefused);
         fixture.context.failures_in_row = 0;
-        assert!(!fixture.fail(0.2, ConnectFailure::Refused));
-        assert!(!fixture.fail(0.3, ConnectFailure::Refused));
-        assert!(fixture.fail(0.4, ConnectFailure::Refused));
+        assert!(!fixture.fail(0.2, ConnectFailure::TcpRefused));
+        assert!(!fixture.fail(0.3, ConnectFailure::TcpRefused));
+        assert!(fixture.fail(0.4, ConnectFailure::TcpRefused));
     }
 
     #[test]
@@ -459,7 +459,7 @@ mod tests {
         let mut fixture = Fixture::new();
         for _ in 0..10 {
             fixture.context.failures_in_row = 0;
-            assert!(!fixture.fail(0.0, ConnectFailure::Refused));
+            assert!(!fixture.fail(0.0, ConnectFailure::TcpRefused));
         }
     }
 
@@ -467,13 +467,14 @@ mod tests {
     fn failures_older_than_the_window_do_not_count() {
         let mut fixture = Fixture::new();
         for step in 0..20 {
-            assert!(!fixture.fail(f64::from(step) * 20.0, ConnectFailure::Refused));
+            assert!(!fixture.fail(f64::from(step) * 20.0, ConnectFailure::TcpRefused));
         }
     }
 
     #[test]
     fn local_trouble_never_counts_and_disabled_never_ejects() {
-        for (failure, enabled) in [(ConnectFailure::Local, true), (ConnectFailure::Refused, false)]
+        for (failure, enabled) in
+            [(ConnectFailure::Local, true), (ConnectFailure::TcpRefused, false)]
         {
             let mut fixture = Fixture::new();
             fixture.settings.enabled = enabled;
@@ -553,7 +554,7 @@ mod tests {
         let mut fixture = Fixture::new();
         fixture.eject(0.0);
         let phase = fixture.outlier.phase();
-        assert!(!fixture.fail(1.0, ConnectFailure::Refused));
+        assert!(!fixture.fail(1.0, ConnectFailure::TcpRefused));
         assert_eq!(fixture.outlier.phase(), phase);
     }
 

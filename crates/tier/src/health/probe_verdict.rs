@@ -100,7 +100,7 @@ impl HealthState {
                 self.record_failure(ReportedHealth::Down, why, false, thresholds.fall);
             }
             ProbeResult::Refused => {
-                let why = ConnectFailure::Refused.to_string();
+                let why = ConnectFailure::TcpRefused.to_string();
                 self.record_failure(ReportedHealth::Down, why, false, thresholds.fall);
             }
             ProbeResult::Silent(why) => {

@@ -47,7 +47,7 @@ impl AttemptEnd {
     /// Classifies a failure that came before the CONNECT was sent.
     pub const fn before_connect(failure: ConnectFailure) -> Self {
         match failure {
-            ConnectFailure::Refused => Self::TcpRefused,
+            ConnectFailure::TcpRefused => Self::TcpRefused,
             ConnectFailure::DialTimeout | ConnectFailure::ConnackTimeout => Self::ConnectTimeout,
             ConnectFailure::ClosedUnread => Self::ClosedUnread,
             _ => Self::SetupFailed,

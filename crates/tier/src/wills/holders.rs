@@ -89,7 +89,7 @@ impl WillHolder {
                 keys.id.map(FilterKey::Id).into_iter().chain(topic).any(|key| filter.may_have(key))
             }
             // All that it can do is to send a DISCONNECT.
-            HolderFilter::Logins(_) if *stage == ComebackStage::Refused => false,
+            HolderFilter::Logins(_) if *stage == ComebackStage::NotAccepted => false,
             HolderFilter::Logins(pools) => keys
                 .login
                 .is_some_and(|login| pools.iter().any(|(_, wills)| wills.may_hold(login.0.get()))),

@@ -155,7 +155,7 @@ impl From<Comeback> for SentComeback {
     fn from(Comeback { keys, stage }: Comeback) -> Self {
         let nobody = Self {
             keys: ClientKeys::default(),
-            stage: ComebackStage::Refused,
+            stage: ComebackStage::NotAccepted,
             unserved: None,
             denied: None,
         };
@@ -208,7 +208,7 @@ impl Comeback {
         self.keys.topic.filter(|_| match self.stage {
             ComebackStage::Connecting => self.keys.id.is_none(),
             ComebackStage::Accepted => true,
-            ComebackStage::Refused | ComebackStage::Unserved | ComebackStage::Denied => false,
+            ComebackStage::NotAccepted | ComebackStage::Unserved | ComebackStage::Denied => false,
         })
     }
 }
@@ -220,11 +220,12 @@ pub enum ComebackStage {
     Connecting,
     /// A broker has accepted it.
     Accepted,
-    /// No broker has, or its authentication goes on.
-    Refused,
+    /// No broker has accepted it, or its authentication goes on.
+    #[serde(rename = "Refused")]
+    NotAccepted,
     /// No broker has accepted it, or none has answered for a second. This only concerns the brake of a job, and ends no hold.
     Unserved,
-    /// A broker has refused it for its password or the like. This only takes it out of the brake's count.
+    /// A broker has refused it for its password or the like. This only concerns the job that has closed it.
     Denied,
 }
 
@@ -254,7 +255,7 @@ impl ClosedClient {
             // A delayed will would follow the client's new connection.
             ComebackStage::Connecting if is_client && !self.has_delay => Some(HoldEnding::Will),
             ComebackStage::Accepted if is_client || replaces_will => Some(HoldEnding::Disconnect),
-            ComebackStage::Refused if is_client => Some(HoldEnding::Will),
+            ComebackStage::NotAccepted if is_client => Some(HoldEnding::Will),
             _ => None,
         }
     }

@@ -430,7 +430,7 @@ impl WillTable {
         if let Some(EntryKind::Cancelled(pool)) = self.remove(number) {
             let counts = self.counts_of(&pool);
             match verdict {
-                ComebackStage::Refused | ComebackStage::Unserved | ComebackStage::Denied => {
+                ComebackStage::NotAccepted | ComebackStage::Unserved | ComebackStage::Denied => {
                     counts.refused += 1;
                 }
                 ComebackStage::Accepted | ComebackStage::Connecting => counts.released += 1,

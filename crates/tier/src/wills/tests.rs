@@ -2,7 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "an arbitrary origin for virtual time")]
 
-use super::ComebackStage::{Accepted, Connecting, Refused};
+use super::ComebackStage::{Accepted, Connecting, NotAccepted};
 use super::HoldEnding::{Disconnect, Will};
 use super::sessions::SessionsAway;
 use super::table::{EntryNumber, HoldOutcome, KeyChange, WillCounts, WillTable};
@@ -102,7 +102,7 @@ fn a_hold_ends_as_the_table_of_the_module_says() {
         (handed_over, keys("a", "pw", "t"), [cancel, cancel, will]),
         (handed_over, ClientKeys::default(), [None; 3]),
     ] {
-        let found = [Connecting, Accepted, Refused]
+        let found = [Connecting, Accepted, NotAccepted]
             .map(|stage| closed.ending(&Comeback { keys: new, stage }));
         assert_eq!(found, endings, "{closed:?} {new:?}");
     }
@@ -201,7 +201,7 @@ fn keys_are_a_contract_between_releases() {
 fn a_cancelled_will_is_counted_by_the_answer_to_its_client() {
     let (now, client) = (Instant::now(), retained("a", "t"));
     for (verdict, is_early) in
-        [(Accepted, true), (Accepted, false), (Refused, true), (Refused, false)]
+        [(Accepted, true), (Accepted, false), (NotAccepted, true), (NotAccepted, false)]
     {
         let mut table = WillTable::default();
         let number = table.add_hold("p", client, None);
@@ -212,12 +212,17 @@ fn a_cancelled_will_is_counted_by_the_answer_to_its_client() {
             table.finish(number, Some(HoldOutcome::Released), now);
             assert_eq!(counts(&table), WillCounts::default());
         }
-        table.on_comeback(&Comeback { keys: keys("a", "guess", "t"), stage: Refused }, now, true);
+        table.on_comeback(
+            &Comeback { keys: keys("a", "guess", "t"), stage: NotAccepted },
+            now,
+            true,
+        );
         table.on_comeback(&Comeback { keys: client.keys, stage: verdict }, now, true);
         if is_early {
             table.finish(number, Some(HoldOutcome::Released), now);
         }
-        let (released, refused) = (u64::from(verdict == Accepted), u64::from(verdict == Refused));
+        let (released, refused) =
+            (u64::from(verdict == Accepted), u64::from(verdict == NotAccepted));
         assert_eq!(counts(&table), WillCounts { released, refused, ..WillCounts::default() });
         assert!(table.is_empty());
     }
@@ -255,7 +260,7 @@ fn a_session_is_away_until_a_broker_accepts_its_client() {
     for id in ["a", "b"] {
         table.add_session(WillKey::of_id(id).unwrap(), broker, now, now + 30 * SECOND);
     }
-    for (id, stage) in [("a", Accepted), ("b", Connecting), ("b", Refused)] {
+    for (id, stage) in [("a", Accepted), ("b", Connecting), ("b", NotAccepted)] {
         table.on_comeback(&Comeback { keys: keys(id, "pw", ""), stage }, now + SECOND, true);
     }
     assert_eq!(table.sessions_away(broker, now), SessionsAway { awaited: 1, overdue: 0 });
@@ -319,7 +324,7 @@ fn in_any_order_of_events_each_hold_ends_one_way_and_is_counted_once() {
                 holds.insert(table.add_hold("p", client, None), (keys, None));
                 added += 1;
             } else if rng.bool() {
-                let stage = [Connecting, Accepted, Refused][rng.usize(..3)];
+                let stage = [Connecting, Accepted, NotAccepted][rng.usize(..3)];
                 for (number, ending) in
                     table.on_comeback(&Comeback { keys, stage }, now, rng.bool()).ending
                 {

@@ -414,7 +414,7 @@ impl World {
         let picked_at = connection.picked_at;
         let failure = match self.behaviour(instance, index) {
             Behaviour::Healthy | Behaviour::Slow | Behaviour::Evacuating => None,
-            Behaviour::Dead => Some(ConnectFailure::Refused),
+            Behaviour::Dead => Some(ConnectFailure::TcpRefused),
             Behaviour::Silent => return self.wait_for_answer(at, serial),
             Behaviour::Full => Some(ConnectFailure::ClosedBeforeConnack),
         };

@@ -235,7 +235,7 @@ async fn an_ejection_ends_when_the_only_other_endpoint_is_silent() {
     let outlier = OutlierSettings { ejection: Duration::from_secs(60), ..settings().outlier };
     let fixture = Fixture::up(2, Settings { outlier, ..settings() }).await;
     for _ in 0..5 {
-        fixture.fail(2, ConnectFailure::Refused);
+        fixture.fail(2, ConnectFailure::TcpRefused);
     }
     settle().await;
     assert_eq!(fixture.states(), ["up", "ejected"]);
@@ -381,7 +381,7 @@ async fn a_full_queue_drops_and_counts_without_losing_the_connection_count() {
     // The actor does not run meanwhile, because nothing here awaits.
     for _ in 0..1100 {
         let (slot, _) = pool.pick(Instant::now().into_std(), &request()).unwrap();
-        slot.failed(ConnectFailure::Refused);
+        slot.failed(ConnectFailure::TcpRefused);
     }
     assert_eq!(pool.events_dropped(), 1100 - 1024);
     assert_eq!(pool.report()[0].traffic.failures_total[0], 1100);
@@ -395,7 +395,7 @@ async fn the_actor_ends_when_cancelled_and_slots_outlive_it() {
     fixture.tasks.end.cancel();
     fixture.tasks.tracker.close();
     fixture.tasks.tracker.wait().await;
-    slot.failed(ConnectFailure::Refused);
+    slot.failed(ConnectFailure::TcpRefused);
     assert_eq!(fixture.pool.report()[0].cluster, 0);
 }
 

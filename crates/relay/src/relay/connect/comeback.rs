@@ -92,7 +92,7 @@ impl ComebackState {
             // No broker was there to try. The hold goes on, because the client will try again.
             None if keys.topic.is_some() && recognition.is_none() => {}
             _ => {
-                let stage = ComebackStage::Refused;
+                let stage = ComebackStage::NotAccepted;
                 drop(wills.report(Comeback { keys, stage }, connection.accepted));
             }
         }
@@ -108,7 +108,7 @@ impl ComebackState {
         let ListenerContext { wills, origin, parse_mqtt, .. } = &*guard.context;
         let stage = outcome.as_ref().ok().map(|found| match found.answer.keep_alive {
             // Enhanced authentication goes on, and may fail.
-            KeepAlive::Unknown => ComebackStage::Refused,
+            KeepAlive::Unknown => ComebackStage::NotAccepted,
             KeepAlive::Server(_) => ComebackStage::Accepted,
         });
         let is_cancelled = *parse_mqtt && self.report(stage, wills, origin, &guard.connection);

@@ -63,8 +63,8 @@ pub trait BrokerLink {
 pub enum BrokerVerdict {
     /// The client is in, or goes on with its enhanced authentication.
     Accepted,
-    /// Refused with this code, as any other broker would do.
-    Refused(u8),
+    /// The CONNACK has this code, which is about the client and not about the broker's load.
+    LoginDenied(u8),
 }
 
 /// The keep-alive after a broker's answer.

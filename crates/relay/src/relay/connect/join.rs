@@ -162,7 +162,7 @@ fn handle_answer(
             Ok(found)
         }
         // Slot and socket are released before the client gets its refusal: it must not count as a connection of the broker.
-        BrokerVerdict::Refused(_) => {
+        BrokerVerdict::LoginDenied(_) => {
             let details = guard.connection.details();
             if let Some(credentials) = credentials {
                 let client = details.client(guard.connection.peer).ip();

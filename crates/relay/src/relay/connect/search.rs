@@ -240,7 +240,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             Ok(Answered { link, answer, at, latency }) => {
                 slot.answered(latency, answer.is_accepted(), at.into_std());
                 match answer.verdict {
-                    BrokerVerdict::Refused(code) => self.refusals.code = Some(code),
+                    BrokerVerdict::LoginDenied(code) => self.refusals.code = Some(code),
                     _ if latency <= PROMPT => self.suspects.drain(..).for_each(Suspicion::confirm),
                     BrokerVerdict::Accepted => {}
                 }

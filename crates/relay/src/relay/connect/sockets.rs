@@ -146,7 +146,7 @@ impl Dialer for SocketDialer<'_> {
     async fn exchange(&self, link: &mut SocketLink) -> Result<BrokerAnswer, AttemptFailure> {
         let sent = self.send_first_bytes(link).await;
         let Some(connect_info) = self.connect_info else {
-            sent.map_err(|_error| ConnectFailure::Refused)?;
+            sent.map_err(|_error| ConnectFailure::TcpRefused)?;
             let reply = std::mem::take(&mut link.received);
             return Ok(BrokerAnswer {
                 verdict: BrokerVerdict::Accepted,
@@ -319,7 +319,7 @@ impl SocketDialer<'_> {
                     let verdict = if connack.is_accepted() {
                         BrokerVerdict::Accepted
                     } else {
-                        BrokerVerdict::Refused(connack.code)
+                        BrokerVerdict::LoginDenied(connack.code)
                     };
                     (verdict, KeepAlive::Server(connack.properties.server_keep_alive()))
                 }
@@ -461,7 +461,7 @@ fn dial_failure(error: &io::Error) -> ConnectFailure {
             | Errno::PERM,
         ) => ConnectFailure::Local,
         Some(Errno::TIMEDOUT) => ConnectFailure::DialTimeout,
-        _ => ConnectFailure::Refused,
+        _ => ConnectFailure::TcpRefused,
     }
 }
 
@@ -481,8 +481,8 @@ mod tests {
         for (errno, expected) in [
             (rustix::io::Errno::ADDRNOTAVAIL, ConnectFailure::Local),
             (rustix::io::Errno::MFILE, ConnectFailure::Local),
-            (rustix::io::Errno::CONNREFUSED, ConnectFailure::Refused),
-            (rustix::io::Errno::HOSTUNREACH, ConnectFailure::Refused),
+            (rustix::io::Errno::CONNREFUSED, ConnectFailure::TcpRefused),
+            (rustix::io::Errno::HOSTUNREACH, ConnectFailure::TcpRefused),
             (rustix::io::Errno::TIMEDOUT, ConnectFailure::DialTimeout),
         ] {
             let error = io::Error::from_raw_os_error(errno.raw_os_error());

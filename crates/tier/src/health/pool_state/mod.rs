@@ -152,7 +152,8 @@ impl PoolState {
             PoolEvent::ConnectFailed(id, failure, client) => {
                 let mut context = OutlierContext { client, ..self.outlier_context(id, traffic) };
                 context.may_eject &= !self.candidates.get(&id).is_some_and(|one| {
-                    let may_restart = failure == ConnectFailure::Refused || one.health.is_failing();
+                    let may_restart =
+                        failure == ConnectFailure::TcpRefused || one.health.is_failing();
                     may_restart && self.is_waited_for(one)
                 });
                 self.connect_failed(id, failure, &context, now, &mut effects);

@@ -173,7 +173,7 @@ fn the_explanation_shows_the_rest_of_an_ejection_and_omits_a_finished_one() {
     let why = fixture.why(1);
     assert!(why.starts_with(&format!("for 2 min: {on_trial}")), "{why}");
 
-    let effects = fixture.fail(1, 1, ConnectFailure::Refused);
+    let effects = fixture.fail(1, 1, ConnectFailure::TcpRefused);
     assert!(transitions(effects)[0].1.contains("failed on trial: connection refused"));
     fixture.advance(30);
     let up = fixture.lines(PoolEvent::TrialPassed(id(1)));
@@ -184,7 +184,7 @@ fn the_explanation_shows_the_rest_of_an_ejection_and_omits_a_finished_one() {
 #[test]
 fn an_ejection_that_ends_early_shows_the_reason() {
     let mut fixture = Fixture::up(2);
-    fixture.fail(1, 5, ConnectFailure::Refused);
+    fixture.fail(1, 5, ConnectFailure::TcpRefused);
     fixture.down(2);
     let why = fixture.why(1);
     assert!(

@@ -254,7 +254,7 @@ fn good_probes_do_not_end_an_ejection() {
 fn no_more_than_the_share_is_ejected() {
     let mut fixture = Fixture::up(4);
     for index in 1..=4 {
-        fixture.fail(index, 20, ConnectFailure::Refused);
+        fixture.fail(index, 20, ConnectFailure::TcpRefused);
     }
     assert_eq!(fixture.states(), ["ejected", "ejected", "up", "up"]);
 }
@@ -262,34 +262,34 @@ fn no_more_than_the_share_is_ejected() {
 #[test]
 fn the_last_eligible_endpoint_is_never_ejected() {
     let mut fixture = Fixture::up(1);
-    fixture.fail(1, 100, ConnectFailure::Refused);
+    fixture.fail(1, 100, ConnectFailure::TcpRefused);
     assert_eq!(fixture.states(), ["up"]);
 
     let mut fixture = Fixture::up(3);
     fixture.down(1);
     fixture.apply(PoolEvent::Drain(id(2), true));
-    fixture.fail(3, 100, ConnectFailure::Refused);
+    fixture.fail(3, 100, ConnectFailure::TcpRefused);
     assert_eq!(fixture.states(), ["down", "draining", "up"]);
 }
 
 #[test]
 fn an_ejected_endpoint_is_tried_when_nothing_else_is_left() {
     let mut fixture = Fixture::up(2);
-    fixture.fail(1, 5, ConnectFailure::Refused);
+    fixture.fail(1, 5, ConnectFailure::TcpRefused);
     fixture.down(2);
     assert_eq!(fixture.states(), ["half_open", "down"]);
-    fixture.fail(1, 5, ConnectFailure::Refused);
+    fixture.fail(1, 5, ConnectFailure::TcpRefused);
     assert_eq!(fixture.states(), ["half_open", "down"]);
 }
 
 #[test]
 fn failures_trigger_a_rate_limited_recheck() {
     let mut fixture = Fixture::up(2);
-    assert_eq!(fixture.fail(1, 1, ConnectFailure::Refused).recheck, [id(1)]);
-    assert_eq!(fixture.fail(1, 1, ConnectFailure::Refused).recheck, []);
+    assert_eq!(fixture.fail(1, 1, ConnectFailure::TcpRefused).recheck, [id(1)]);
+    assert_eq!(fixture.fail(1, 1, ConnectFailure::TcpRefused).recheck, []);
     assert_eq!(fixture.fail(2, 1, ConnectFailure::Local).recheck, []);
     fixture.now += RECHECK_GAP;
-    assert_eq!(fixture.fail(1, 1, ConnectFailure::Refused).recheck, [id(1)]);
+    assert_eq!(fixture.fail(1, 1, ConnectFailure::TcpRefused).recheck, [id(1)]);
 }
 
 fn verdict(index: u8, down: u16, seen: u16) -> PoolEvent {
@@ -349,7 +349,7 @@ fn own_probes_and_operators_close_an_endpoint_but_peer_reports_and_ejections_do_
     let mut fixture = Fixture::up(6);
     let evacuating = PeerVerdict { endpoint: id(1), down: 0, evacuating: 4, seen: 4 };
     fixture.apply(PoolEvent::PeerVerdicts(vec![evacuating]));
-    fixture.fail(2, 5, ConnectFailure::Refused);
+    fixture.fail(2, 5, ConnectFailure::TcpRefused);
     let down = || ProbeResult::Down("refused".into());
     fixture.apply(PoolEvent::ProbedByPeers(id(3), down()));
     fixture.apply(PoolEvent::ProbedByPeers(id(4), down()));
@@ -386,7 +386,7 @@ fn random_events_leave_a_consistent_pool() {
             fixture.now += Duration::from_millis(rng.u64(0..2000));
             fixture.traffic[usize::from(index) - 1].own = rng.u32(0..3);
             let failure = match rng.u8(0..3) {
-                0 => ConnectFailure::Refused,
+                0 => ConnectFailure::TcpRefused,
                 1 => ConnectFailure::ConnackTimeout,
                 _ => ConnectFailure::ClosedBeforeConnack,
             };
@@ -438,7 +438,7 @@ fn endpoints_that_died_together_come_back_together() {
 #[test]
 fn the_failure_streak_is_reset_when_an_outage_ends() {
     let mut fixture = Fixture::up(2);
-    fixture.fail(1, 50, ConnectFailure::Refused);
+    fixture.fail(1, 50, ConnectFailure::TcpRefused);
     fixture.down(1);
     assert!(view_of(&fixture.state, id(1)).failing.is_some());
     for _ in 0..2 {
@@ -450,7 +450,7 @@ fn the_failure_streak_is_reset_when_an_outage_ends() {
 #[test]
 fn one_failure_ejects_an_endpoint_that_most_peers_report_down() {
     let mut fixture = Fixture::up(3);
-    let failure = ConnectFailure::Refused;
+    let failure = ConnectFailure::TcpRefused;
     let late = || PoolEvent::ConnectFailedLate(id(1), failure, None);
     let doubt = |endpoint, down| PeerVerdict { endpoint, down, evacuating: 0, seen: 2 };
     fixture.apply(PoolEvent::PeerVerdicts(vec![doubt(id(1), 2)]));

@@ -15,7 +15,7 @@ fn ejected(failure: ConnectFailure) -> Fixture {
 
 #[test]
 fn a_broker_that_restarts_before_it_is_down_is_back_with_its_first_good_probe() {
-    for failure in [ConnectFailure::Refused, ConnectFailure::DialTimeout] {
+    for failure in [ConnectFailure::TcpRefused, ConnectFailure::DialTimeout] {
         let mut fixture = ejected(failure);
         fixture.probe(1, ProbeResult::Down("refused".into()));
         assert_eq!(fixture.eligibilities(), [LastResort, Open]);
@@ -37,9 +37,9 @@ fn a_broker_that_was_down_is_on_trial_whatever_ejected_it() {
 
 #[test]
 fn good_probes_that_a_client_has_disproved_count_again_only_after_a_failed_one() {
-    let mut fixture = ejected(ConnectFailure::Refused);
+    let mut fixture = ejected(ConnectFailure::TcpRefused);
     fixture.probe(1, UP);
-    fixture.fail(1, 1, ConnectFailure::Refused);
+    fixture.fail(1, 1, ConnectFailure::TcpRefused);
     fixture.probe(1, UP);
     fixture.advance(7);
     assert_eq!(fixture.eligibilities(), [LastResort, Open], "twice as long");
@@ -92,7 +92,7 @@ fn only_the_last_broker_before_a_backup_has_time_to_restart() {
     fixture.apply(PoolEvent::Resolved((1..=3).map(target).collect()));
     fixture.down(1);
     for is_back in [true, false] {
-        fixture.fail(2, 10, ConnectFailure::Refused);
+        fixture.fail(2, 10, ConnectFailure::TcpRefused);
         fixture.down(2);
         fixture.fail(2, 1, ConnectFailure::ClosedBeforeConnack);
         fixture.advance(2);

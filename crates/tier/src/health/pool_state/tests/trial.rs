@@ -29,7 +29,7 @@ fn wait(fixture: &mut Fixture, seconds: u64) {
 
 #[test]
 fn an_accepted_mqtt_probe_ends_the_trial_and_the_report_of_failures() {
-    let mut fixture = on_trial(ConnectFailure::Refused);
+    let mut fixture = on_trial(ConnectFailure::TcpRefused);
     let effects = fixture.probe(1, ACCEPTED);
     assert_eq!(effects.transitions[0].why, "its probes succeed, and no client has come to try it");
     let view = view_of(&fixture.state, id(1));
@@ -52,7 +52,7 @@ fn other_probes_end_the_trial_when_all_have_succeeded_for_the_window() {
 
 #[test]
 fn the_probes_of_other_members_end_the_trial_too() {
-    let mut fixture = on_trial(ConnectFailure::Refused);
+    let mut fixture = on_trial(ConnectFailure::TcpRefused);
     fixture.apply(PoolEvent::ProbedByPeers(id(1), UP));
     wait(&mut fixture, 30);
     assert_eq!(fixture.states(), ["up", "up"]);
@@ -60,7 +60,7 @@ fn the_probes_of_other_members_end_the_trial_too() {
 
 #[test]
 fn probes_do_not_end_the_trial_while_a_client_waits_for_the_broker() {
-    let mut fixture = on_trial(ConnectFailure::Refused);
+    let mut fixture = on_trial(ConnectFailure::TcpRefused);
     fixture.traffic[0].pending = 1;
     fixture.probe(1, ACCEPTED);
     wait(&mut fixture, 60);
@@ -107,7 +107,7 @@ fn a_broker_that_stays_full_is_logged_once_and_is_not_up_between_rare_clients() 
 #[test]
 fn without_an_ejection_probes_disprove_only_failures_to_connect() {
     for (failure, is_shown) in
-        [(ConnectFailure::Refused, false), (ConnectFailure::ClosedBeforeConnack, true)]
+        [(ConnectFailure::TcpRefused, false), (ConnectFailure::ClosedBeforeConnack, true)]
     {
         let mut fixture = Fixture::up(1);
         fixture.fail(1, 5, failure);
