@@ -6,7 +6,7 @@ kind: Deployment
 replicas: 3
 
 image:
-  # There is no published image: build it with scripts/build-image.sh and push it to your registry.
+  # The image of a release, or one that you have built with scripts/build-image.sh and pushed to your registry.
   repository: tidegate
   # Default: the chart's appVersion.
   tag: ""

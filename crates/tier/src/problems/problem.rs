@@ -105,7 +105,7 @@ pub enum ProblemCause {
     BrokerFull,
     /// Brokers have opened their MQTT port, but not the API for health checks.
     BrokerStarting,
-    /// Brokers fail some clients, or those of some instances.
+    /// Brokers fail some clients, those of some instances, or every login while other brokers work.
     BrokerFails,
     /// Clients are still on a backup, although a main broker is up.
     ClientsOnBackup,
