@@ -81,7 +81,7 @@ impl PickerFixture {
             priority: 0,
             max_connections: None,
             eligibility: Eligibility::Open,
-            is_refusing: false,
+            keeps_sticky_clients: false,
         };
         let listings: Vec<_> = endpoints(endpoint_count).into_iter().map(listing).collect();
         picker.set_endpoints(&listings);

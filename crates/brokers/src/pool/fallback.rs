@@ -55,7 +55,7 @@ impl BrokerRequest<'_> {
 
     /// A broker has denied the client's login. Returns whether the client goes to the fallback,
     /// which it does if it has only tried the pool for the return.
-    pub fn denied(&self) -> bool {
+    pub fn record_denial(&self) -> bool {
         self.fallback.state.lock().record_denied(now());
         self.fallback.takes_over()
     }

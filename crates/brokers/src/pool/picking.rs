@@ -23,7 +23,7 @@ pub enum PickError {
     #[error("no broker takes new connections")]
     NoEndpoint,
     /// All eligible endpoints are at their limit of pending or of all connections.
-    #[error("every broker is at its connection limit")]
+    #[error("every broker that the client may use is at its connection limit")]
     Saturated,
     /// No endpoint had capacity in time.
     #[error("no broker became free before the deadline")]

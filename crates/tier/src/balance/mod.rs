@@ -166,8 +166,8 @@ pub struct Listing {
     pub max_connections: Option<u32>,
     /// The verdict.
     pub eligibility: Eligibility,
-    /// The broker is up, and a last resort only because it is full or ejected.
-    pub is_refusing: bool,
+    /// The broker is a last resort, but serves MQTT: it is full or ejected, or its API is closed.
+    pub keeps_sticky_clients: bool,
 }
 
 /// What is known about the client when an endpoint is picked for it.

@@ -242,7 +242,7 @@ impl Row {
         self.max_connections = max.map_or(f64::INFINITY, f64::from);
         self.backlog.pending_max = settings.pending_max;
         self.eligibility = listing.eligibility;
-        let is_up = listing.eligibility.is_good() || listing.is_refusing;
+        let is_up = listing.eligibility.is_good() || listing.keeps_sticky_clients;
         self.priority_if_up = is_up.then_some(listing.priority);
         let priority = u32::from(listing.priority) << 2;
         self.base_precedence = match listing.eligibility {

@@ -29,7 +29,7 @@ pub(super) fn listing(index: usize) -> Listing {
         priority: 0,
         max_connections: None,
         eligibility,
-        is_refusing: false,
+        keeps_sticky_clients: false,
     }
 }
 
@@ -392,7 +392,7 @@ fn a_sticky_client_gets_no_other_broker_while_its_own_is_up() {
     for (own, expected) in [
         (listing(home), Ok(home)),
         (Listing { max_connections: Some(1), ..listing(home) }, Err(PickRefusal::Full)),
-        (Listing { is_refusing: true, ..last_resort }, Ok(home)),
+        (Listing { keeps_sticky_clients: true, ..last_resort }, Ok(home)),
         (last_resort, Ok(1 - home)),
         (Listing { eligibility: Eligibility::Closed, ..listing(home) }, Ok(1 - home)),
     ] {

@@ -161,9 +161,10 @@ impl Attempts {
 mod tests {
     use super::*;
     use crate::fixtures::endpoint;
+    use crate::joining::failover::{Destination, Situation, next_step};
     use AttemptEnd::{BrokerBusy, ClosedUnread, NoConnack, TcpRefused};
     use ClientState::Connected;
-    use NextStep::{EndSearch, RetrySameBroker, TryAnotherBroker, TryOneMoreBroker};
+    use NextStep::{RetrySameBroker, TryAnotherBroker, TryOneMoreBroker};
 
     #[test]
     fn a_refused_client_gets_one_more_broker_if_the_limit_allows() {
@@ -222,6 +223,21 @@ mod tests {
         assert!(!attempts.has_next(ClientState::Published) && attempts.has_next(Connected));
     }
 
+    /// Records a failure in a pool with a `connack_timeout`.
+    fn fail(attempts: &mut Attempts, broker: EndpointId, end: AttemptEnd) {
+        let situation = Situation {
+            destination: Destination::SamePriority,
+            unreachable_for: Duration::ZERO,
+            restart_time: Duration::from_secs(4),
+            join_timeout: Duration::from_secs(20),
+            has_connack_timeout: true,
+            has_retry_budget: true,
+            is_first_attempt: attempts.ends.is_empty(),
+            was_refused: attempts.was_refused(),
+        };
+        attempts.record(broker, end, next_step(end, &situation));
+    }
+
     /// Every sequence of seven inputs.
     #[test]
     fn after_a_refusal_one_other_broker_at_most_gets_the_connect() {
@@ -234,16 +250,12 @@ mod tests {
                     (0 | 1, Some(next)) => {
                         assert_ne!(refused_by, Some(next), "{sequence}");
                         further_logins += u32::from(refused_by.is_some());
-                        if attempts.was_refused() {
-                            attempts.record(next, BrokerBusy, EndSearch);
-                        } else if input == 0 {
+                        if input == 0 {
                             refused_by.get_or_insert(next);
-                            attempts.record(next, BrokerBusy, TryOneMoreBroker);
-                        } else {
-                            attempts.record(next, NoConnack, TryAnotherBroker);
                         }
+                        fail(&mut attempts, next, if input == 0 { BrokerBusy } else { NoConnack });
                     }
-                    (2, Some(next)) => attempts.record(next, TcpRefused, TryAnotherBroker),
+                    (2, Some(next)) => fail(&mut attempts, next, TcpRefused),
                     (3, _) => drop(attempts.record_no_broker()),
                     (4, _) => attempts.start_over(),
                     _ => attempts.next_round(std::iter::empty()),

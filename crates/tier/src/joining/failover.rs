@@ -44,7 +44,7 @@ pub enum AttemptEnd {
 }
 
 impl AttemptEnd {
-    /// Classifies a failure that came before the CONNECT was sent.
+    /// Classifies a failure before the CONNECT, where a `ConnackTimeout` is that of a handshake.
     pub const fn before_connect(failure: ConnectFailure) -> Self {
         match failure {
             ConnectFailure::TcpRefused => Self::TcpRefused,
@@ -90,11 +90,6 @@ impl Destination {
             _ => Self::SamePriority,
         }
     }
-
-    /// Whether clients wait for a restart of their broker, rather than go there.
-    pub fn waits_for_restart(self, restart_time: Duration) -> bool {
-        self != Self::SamePriority && !restart_time.is_zero()
-    }
 }
 
 /// A broker's failures to connect in a row, of all clients together. Impatient clients would never
@@ -107,13 +102,12 @@ pub struct Unreachable {
 }
 
 impl Unreachable {
-    /// Adds an `attempt` that has failed. An answer ends the row, and so does a pause in which the
-    /// broker could have come back and failed again.
-    pub fn add(row: Option<Self>, attempt: Range<Instant>, answered_at: Option<Instant>) -> Self {
-        let row = row.filter(|row| {
-            answered_at < Some(row.last_at) && attempt.start < row.last_at + RESTART_MAX
-        });
-        Self { since: row.map_or(attempt.start, |row| row.since), last_at: attempt.end }
+    /// Adds a failed `attempt` to a streak. A client that the broker has served ends the streak,
+    /// and so does a pause in which the broker could have come back and failed again.
+    pub fn add(streak: Option<Self>, attempt: Range<Instant>, served_at: Option<Instant>) -> Self {
+        let streak = streak
+            .filter(|it| served_at < Some(it.last_at) && attempt.start < it.last_at + RESTART_MAX);
+        Self { since: streak.map_or(attempt.start, |streak| streak.since), last_at: attempt.end }
     }
 }
 
@@ -152,41 +146,53 @@ pub enum NextStep {
     EndSearch,
 }
 
-/// Decides what follows a failed attempt.
+/// Decides what follows a failed attempt. The first arm that matches applies.
 pub fn next_step(end: AttemptEnd, situation: &Situation) -> NextStep {
-    use AttemptEnd::{BrokerBusy, ClosedUnread, ConnectTimeout, NoConnack, Reset, TcpRefused};
-    let Situation { destination, unreachable_for, restart_time, was_refused, .. } = *situation;
-    let is_sticky = destination == Destination::WithoutSession;
-    let waits = (is_sticky || destination.waits_for_restart(restart_time)) && !was_refused;
-    // The wait before a backup has a limit, because the health checks may not see what fails.
-    let may_wait = waits && (is_sticky || unreachable_for < situation.join_timeout / 2);
+    use AttemptEnd::{BrokerBusy, ClosedUnread, ConnectTimeout, Reset, SetupFailed, TcpRefused};
+    let may_retry = !situation.was_refused;
     match end {
-        TcpRefused | ConnectTimeout if may_wait => NextStep::RetrySameBroker,
-        // If this lasts longer than a restart, the broker is full.
-        ClosedUnread if may_wait && unreachable_for < restart_time => NextStep::RetrySameBroker,
-        // A broker that crashes resets the connections in its listen queue.
-        Reset if waits && situation.is_first_attempt => NextStep::RetrySameBroker,
+        _ if may_retry && situation.unreachable_for < patience(end, situation) => {
+            NextStep::RetrySameBroker
+        }
         // The broker may still accept the client, and then take over its session at the next one.
         // So only an operator can ask for this failover.
-        NoConnack if situation.has_connack_timeout && !was_refused => NextStep::TryAnotherBroker,
-        _ if is_sticky => NextStep::EndSearch,
-        // No broker has read the CONNECT, so another attempt costs no login.
-        TcpRefused | ConnectTimeout | ClosedUnread | AttemptEnd::SetupFailed => {
+        AttemptEnd::NoConnack if may_retry && situation.has_connack_timeout => {
             NextStep::TryAnotherBroker
         }
+        _ if situation.destination == Destination::WithoutSession => NextStep::EndSearch,
+        // No broker has read the CONNECT, so another attempt costs no login.
+        TcpRefused | ConnectTimeout | ClosedUnread | SetupFailed => NextStep::TryAnotherBroker,
         // The broker may be full, or the client may be over a quota on every node. One more broker
         // tells these apart. Further logins would make EMQX ban the device for flapping.
-        Reset | BrokerBusy if !was_refused && situation.has_retry_budget => {
-            NextStep::TryOneMoreBroker
-        }
+        Reset | BrokerBusy if may_retry && situation.has_retry_budget => NextStep::TryOneMoreBroker,
         // Late refusals come in lumps, when a hung authentication backend restarts. Their retries
         // would go by counts that are full of doomed logins, and leave the brokers uneven.
         _ => NextStep::EndSearch,
     }
 }
 
-/// Whether a broker that is up keeps its pool's `fallback` from starting: it has neither failed a
-/// client since the pool last served one, nor answered none for `fallback_after`.
+/// For how long clients wait for a broker that fails like this, in case it only restarts. The wait
+/// also ends when the health checks find the broker down, but those may not see what fails.
+fn patience(end: AttemptEnd, situation: &Situation) -> Duration {
+    use AttemptEnd::{ClosedUnread, ConnectTimeout, Reset, TcpRefused};
+    use Destination::{Backup, WithoutSession};
+    let longest = situation.join_timeout / 2;
+    match (situation.destination, end) {
+        (WithoutSession, TcpRefused | ConnectTimeout) => Duration::MAX,
+        (WithoutSession, ClosedUnread) => longest,
+        (Backup, _) if situation.restart_time.is_zero() => Duration::ZERO,
+        (Backup, TcpRefused | ConnectTimeout) => longest,
+        // If this lasts longer than a restart, the broker is full, which backups are for.
+        (Backup, ClosedUnread) => longest.min(situation.restart_time),
+        // A broker that crashes resets the connections in its listen queue.
+        (Backup | WithoutSession, Reset) if situation.is_first_attempt => Duration::MAX,
+        _ => Duration::ZERO,
+    }
+}
+
+/// Whether a broker that is up keeps its pool's `fallback` from starting, for which one broker is
+/// enough. It has neither failed a client since the pool last served one, nor left its clients
+/// without an answer for `fallback_after`, which is 5 s by default.
 ///
 /// Once the fallback has started, it gets the new clients, and those that wait or are refused.
 pub fn prevents_fallback(has_failed: bool, stalled_for: Duration, after: Duration) -> bool {

@@ -63,7 +63,7 @@ fn the_first_failure_moves_a_client_only_if_that_costs_it_nothing_or_the_broker_
 #[test]
 fn the_wait_for_a_restart_ends() {
     check(later_attempt(3499), &[(ClosedUnread, [Another, Same, Same])]);
-    check(later_attempt(3500), &[(ClosedUnread, [Another, Another, End])]);
+    check(later_attempt(3500), &[(ClosedUnread, [Another, Another, Same])]);
     check(
         later_attempt(9999),
         &[
@@ -110,8 +110,8 @@ fn failures_are_in_a_row_until_the_broker_answers_or_none_comes_for_ten_seconds(
     let at = |second| origin + Duration::from_secs(second);
     let first = Unreachable::add(None, at(1)..at(4), Some(at(0)));
     for (start, answered, expected) in [(13, 0, 1), (14, 0, 14), (6, 5, 6), (6, 3, 1)] {
-        let row = Unreachable::add(Some(first), at(start)..at(start + 3), Some(at(answered)));
-        assert_eq!(row.since, at(expected), "at {start} s, with an answer at {answered} s");
+        let streak = Unreachable::add(Some(first), at(start)..at(start + 3), Some(at(answered)));
+        assert_eq!(streak.since, at(expected), "at {start} s, with an answer at {answered} s");
     }
 }
 

@@ -71,8 +71,7 @@ impl<D: Dialer> Attempt<'_, D> {
         let state = self.joining.enter(SearchStage::Connecting);
         let Some(answer) = answer else {
             limits.abandoned.push((self.endpoint, link));
-            let kind = ConnectFailure::ConnackTimeout;
-            let kind = timeout_failure(kind, settings.answer_time(), sent_at);
+            let kind = timed_out(ConnectFailure::ConnackTimeout, settings.answer_time(), sent_at);
             return Err((AttemptEnd::NoConnack, kind.into()));
         };
         let answered_at = Instant::now();
@@ -201,12 +200,8 @@ impl<D: Dialer> Attempt<'_, D> {
 }
 
 /// A timeout counts against the broker only if the client's deadline has left it half of its time.
-pub(super) fn timeout_failure(
-    failure: ConnectFailure,
-    timeout: Duration,
-    since: Instant,
-) -> ConnectFailure {
-    if since.elapsed() * 2 >= timeout { failure } else { ConnectFailure::Local }
+pub(super) fn timed_out(kind: ConnectFailure, timeout: Duration, since: Instant) -> ConnectFailure {
+    if since.elapsed() * 2 >= timeout { kind } else { ConnectFailure::Local }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

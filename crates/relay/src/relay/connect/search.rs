@@ -100,7 +100,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         }
         match (&request, &mut outcome) {
             (Some(request), Ok(found)) if found.answer.is_accepted() => request.served(),
-            (Some(request), Ok(found)) if request.denied() => {
+            (Some(request), Ok(found)) if request.record_denial() => {
                 let reply = std::mem::take(&mut found.answer.reply);
                 outcome = Err(JoinRefusal { end: CloseReason::ConnectFailed.into(), reply });
             }
@@ -302,7 +302,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                 self.limits.attempts.outlasts_stall |=
                     kind == ConnectFailure::DialTimeout && !has_fallback;
             }
-            // `join_timeout` does not limit the wait for an answer, so one wait does not use it up.
+            // A broker may stall, and then fail. One such wait does not use up `join_timeout`.
             AttemptEnd::TcpRefused | AttemptEnd::ClosedUnread | AttemptEnd::SetupFailed => {
                 if started.elapsed() > PROMPT
                     && settings.connack_timeout.is_none()

@@ -1,6 +1,6 @@
 //! The real [`Dialer`]: connects to a broker, sends PROXY header and CONNECT, and reads the answer.
 
-use super::attempt::timeout_failure;
+use super::attempt::timed_out;
 use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, Dialer, KeepAlive};
 use super::handshake::{self, HandshakeError};
 use super::pending_client::ConnectInfo;
@@ -246,7 +246,7 @@ impl SocketDialer<'_> {
         match self.connection.waker.timeout_at(by, dial).await {
             Ok(Ok(socket)) => Ok(Stream::plain(socket)),
             Ok(Err(error)) => Err(dial_failure(&error)),
-            Err(_elapsed) => Err(timeout_failure(ConnectFailure::DialTimeout, timeout, started)),
+            Err(_elapsed) => Err(timed_out(ConnectFailure::DialTimeout, timeout, started)),
         }
     }
 
@@ -349,9 +349,7 @@ impl SocketDialer<'_> {
         };
         handshaking.await.map_err(|error| {
             let kind = match error {
-                HandshakeError::Silent => {
-                    timeout_failure(ConnectFailure::ConnackTimeout, timeout, begun)
-                }
+                HandshakeError::Silent => timed_out(ConnectFailure::ConnackTimeout, timeout, begun),
                 _ => ConnectFailure::TlsFailed,
             };
             let error = Chain(&error);

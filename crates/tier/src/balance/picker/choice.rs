@@ -134,8 +134,8 @@ impl Picker {
     /// Records an `attempt` that has not reached its broker. Returns since when none has.
     pub fn record_unreachable(&mut self, key: SlotKey, attempt: Range<Instant>) -> Instant {
         let ledger = self.table.ledger_mut(key);
-        let row = Unreachable::add(ledger.unreachable, attempt, ledger.last_success);
-        ledger.unreachable.insert(row).since
+        let streak = Unreachable::add(ledger.unreachable, attempt, ledger.last_success);
+        ledger.unreachable.insert(streak).since
     }
 
     fn strict_key(&self, request: &PickRequest<'_>) -> Option<(u64, PickReason)> {

@@ -252,8 +252,9 @@ impl PoolState {
             other.view.id() != id && !other.health.is_failing() && other.is_usable(&self.drains)
         });
         let next = others.map(|other| other.view.target.priority.into()).min();
-        Destination::of(self.settings.is_affinity_strict && next.is_some(), priority.into(), next)
-            .waits_for_restart(self.settings.thresholds.restart_time)
+        let is_sticky = self.settings.is_affinity_strict && next.is_some();
+        Destination::of(is_sticky, priority.into(), next) != Destination::SamePriority
+            && !self.settings.thresholds.restart_time.is_zero()
     }
 
     fn has_other_usable(&self, id: EndpointId) -> bool {

@@ -238,7 +238,8 @@ impl Candidate {
             _ => self.view.eligibility(),
         };
         let Target { id, weight, priority, max_connections, .. } = self.view.target;
-        let is_refusing = matches!(self.cause, Cause::Full | Cause::Failures);
-        Listing { id, name, weight, priority, max_connections, eligibility, is_refusing }
+        let keeps_sticky_clients =
+            matches!(self.cause, Cause::Full | Cause::Failures | Cause::PortOnly);
+        Listing { id, name, weight, priority, max_connections, eligibility, keeps_sticky_clients }
     }
 }
