@@ -59,9 +59,7 @@ fn was_out_of_service(broker: usize, link: &Link, scenario: &Scenario, record: &
         let is_seen = match fault.kind {
             FaultKind::Dies | FaultKind::Unreachable => true,
             FaultKind::Stalls => scenario.setup.has_mqtt_probe,
-            FaultKind::LoginsHang | FaultKind::Full(_) | FaultKind::Limited | FaultKind::Denies => {
-                false
-            }
+            _ => false,
         };
         fault.broker == broker && is_seen
     });
@@ -79,11 +77,11 @@ const PAUSE: Ms = 59_000;
 /// denied.
 fn denials_pause_optional_jobs(scenario: &Scenario, record: &Record) -> Verdict {
     let mut verdict = Verdict::Untested;
-    for (process, job) in &record.optional_jobs {
-        let start = job.during.start() - SAMPLE_INTERVAL;
-        let during = start..=*job.during.end().min(&(start + PAUSE));
+    for ((process, cause), seen) in &record.optional_jobs {
+        let start = seen.start() - SAMPLE_INTERVAL;
+        let during = start..=*seen.end().min(&(start + PAUSE));
         // The trial for the return closes clients at the fallback with the same reason as `level`.
-        let is_return = job.cause == JobCause::Fallback.label();
+        let is_return = *cause == JobCause::Fallback;
         let mut closes: Vec<_> = (record.links.iter())
             .filter(|link| link.process == *process)
             .filter(|link| is_return == (link.broker == scenario.setup.brokers))
@@ -100,8 +98,10 @@ fn denials_pause_optional_jobs(scenario: &Scenario, record: &Record) -> Verdict 
             continue;
         }
         if closes.len() > FIRST_CLIENTS {
-            let (cause, count) = (&job.cause, closes.len());
-            return Verdict::Broken(format!("{cause} closes {count} clients at process {process}"));
+            let count = closes.len();
+            return Verdict::Broken(format!(
+                "{cause:?} closes {count} clients at process {process}"
+            ));
         }
         verdict = Verdict::Held;
     }

@@ -62,7 +62,9 @@ fn impatient_devices_get_past_a_full_main_broker_to_the_backup() {
 fn the_fallback_starts_when_every_broker_fails_its_clients() {
     const BROKERS: usize = 4;
     let full = [Refusal::CloseUnread, Refusal::Close, Refusal::Connack(0x89)].map(FaultKind::Full);
-    for kind in [FaultKind::Stalls, FaultKind::LoginsHang].into_iter().chain(full) {
+    for kind in
+        [FaultKind::Stalls, FaultKind::LoginsHang, FaultKind::RefusesLate].into_iter().chain(full)
+    {
         for patience in [None, Some(3000)] {
             Setup { has_fallback: true, ..Setup::new(1, 1, BROKERS) }.run(async move |world| {
                 world.populate((0..40).map(|id| (Device::plain(id), None)), 1).await;

@@ -9,6 +9,7 @@ use crate::simulation::world::World;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use tidegate_api::closing::JobView;
 use tidegate_tier::closing::job::JobCause;
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::snapshot::EndpointState;
@@ -33,15 +34,8 @@ pub(super) struct Record {
     pub(super) fallback_at: Option<Ms>,
     /// By process and broker: the samples in which that broker was down or drained.
     pub(super) out_of_service: BTreeMap<(usize, usize), Vec<Ms>>,
-    /// By process: the first and the last sample of its first job that need not run.
-    pub(super) optional_jobs: BTreeMap<usize, OptionalJob>,
-}
-
-/// A return from the fallback, or a rebalancing.
-#[derive(Debug)]
-pub(super) struct OptionalJob {
-    pub(super) cause: String,
-    pub(super) during: RangeInclusive<Ms>,
+    /// By process and cause: the first and the last sample of the first job that need not run.
+    pub(super) optional_jobs: BTreeMap<(usize, JobCause), RangeInclusive<Ms>>,
 }
 
 pub(super) fn play(scenario: &Scenario) -> Record {
@@ -173,21 +167,24 @@ async fn observe(world: &World, record: &mut Record) {
                 }
             }
             for job in process.lifecycle.closer.jobs("") {
-                record.saw_job(process.number, &job.cause);
+                record.saw_job(process.number, &job);
             }
         }
     }
 }
 
 impl Record {
-    fn saw_job(&mut self, process: usize, cause: &str) {
-        if ![JobCause::Fallback, JobCause::Level].map(JobCause::label).contains(&cause) {
+    fn saw_job(&mut self, process: usize, job: &JobView) {
+        let mut causes = JobCause::ALL.into_iter().filter(|cause| cause.is_optional());
+        let Some(cause) = causes.find(|cause| cause.label() == job.cause) else {
             return;
-        }
-        let new = OptionalJob { cause: cause.to_owned(), during: now_ms()..=now_ms() };
-        let first = self.optional_jobs.entry(process).or_insert(new);
-        if first.cause == cause && *first.during.end() + SAMPLE_INTERVAL == now_ms() {
-            first.during = *first.during.start()..=now_ms();
+        };
+        let during =
+            self.optional_jobs.entry((process, cause)).or_insert_with(|| now_ms()..=now_ms());
+        // A second `level` replaces a paused run without a gap.
+        let is_same = u64::from(now_ms() - during.start()) / 1000 <= job.age_s;
+        if is_same && *during.end() + SAMPLE_INTERVAL == now_ms() {
+            *during = *during.start()..=now_ms();
         }
     }
 }

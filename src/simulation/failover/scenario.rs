@@ -30,6 +30,8 @@ pub(super) enum FaultKind {
     Stalls,
     /// It answers no CONNECT, and closes when the client does.
     LoginsHang,
+    /// It answers "server unavailable" after about 3 s, as when its authentication backend times out.
+    RefusesLate,
     /// It is at its own connection limit.
     Full(Refusal),
     /// An operator has lowered its `max_connections`.
@@ -41,13 +43,14 @@ pub(super) enum FaultKind {
 impl FaultKind {
     fn draw(rng: &mut Rng) -> Self {
         let full = [Refusal::CloseUnread, Refusal::Close, Refusal::Connack(0x89)];
-        match rng.u8(..9) {
+        match rng.u8(..10) {
             0 | 1 => Self::Dies,
             2 => Self::Unreachable,
             3 => Self::Stalls,
             4 => Self::LoginsHang,
             5 => Self::Denies,
             6 => Self::Limited,
+            7 => Self::RefusesLate,
             _ => Self::Full(full[rng.usize(..full.len())]),
         }
     }
@@ -59,6 +62,9 @@ impl FaultKind {
             Self::Dies | Self::Unreachable | Self::Limited => healthy,
             Self::Stalls => Conduct { hangs: true, ..healthy },
             Self::LoginsHang => Conduct { ignores: 100, drops_abandoned: true, ..healthy },
+            Self::RefusesLate => {
+                Conduct { login: 3000, limit: Some((0, Refusal::Connack(0x88))), ..healthy }
+            }
             Self::Full(refusal) => Conduct { limit: Some((0, refusal)), ..healthy },
             Self::Denies => Conduct {
                 refuses_devices: Some((100, Refusal::Connack(NOT_AUTHORIZED))),
