@@ -4,4 +4,6 @@ set -euo pipefail
 # shellcheck source=scripts/lib/tools.sh
 . "$(dirname "$0")/tools.sh"
 need python3=python3
-exec python3 "$scripts_dir/lib/usual_ports.py" "$@"
+# By its own path, because pyenv's python3 would put itself before the virtual environment in the command's PATH.
+python=$(python3 -c 'import sys; print(sys.executable)')
+exec "$python" "$scripts_dir/lib/usual_ports.py" "$@"
