@@ -179,9 +179,8 @@ fn patience(end: AttemptEnd, situation: &Situation) -> Duration {
     let longest = situation.join_timeout / 2;
     match (situation.destination, end) {
         (WithoutSession, TcpRefused | ConnectTimeout) => Duration::MAX,
-        (WithoutSession, ClosedUnread) => longest,
         (Backup, _) if situation.restart_time.is_zero() => Duration::ZERO,
-        (Backup, TcpRefused | ConnectTimeout) => longest,
+        (Backup, TcpRefused | ConnectTimeout) | (WithoutSession, ClosedUnread) => longest,
         // If this lasts longer than a restart, the broker is full, which backups are for.
         (Backup, ClosedUnread) => longest.min(situation.restart_time),
         // A broker that crashes resets the connections in its listen queue.
