@@ -200,7 +200,7 @@ fn await_first_clients(client: &Client, pools: &BTreeSet<String>) -> anyhow::Res
         std::thread::park_timeout(POLL_INTERVAL);
     }
     eprint_line(
-        "warning: the first clients have not come back with their client ids; the run goes on, and `tidegate status` shows it",
+        "warning: the first clients are not back yet, or have changed their ids; the run goes on, and `tidegate status` shows it",
     );
     Ok(())
 }

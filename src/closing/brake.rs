@@ -74,8 +74,13 @@ impl Closer {
                 "moving the clients of {place} ({}) is paused: those that were closed do not get in elsewhere",
                 cause.label()
             );
-            let advice = "the other clients stay connected, and the move goes on when the closed ones get in; `tidegate why CLIENT` shows \
-                          the cause, and `tidegate empty` moves clients regardless";
+            let advice = if pause.has_denials {
+                "the other clients stay connected; `tidegate why CLIENT` shows which broker denies the closed ones. When that is \
+                 corrected, the move goes on within 8 minutes, or at once with `tidegate level` if it is a rebalancing"
+            } else {
+                "the other clients stay connected, and the move goes on when the closed ones get in; `tidegate why CLIENT` shows \
+                 the cause, and `tidegate empty` moves clients regardless"
+            };
             Problem {
                 pool,
                 broker: target,

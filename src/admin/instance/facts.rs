@@ -302,6 +302,7 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
         name: pool.name().to_owned(),
         outage_s: is_out.then(|| out_since.map_or(0, |since| since.elapsed().as_secs())),
         fallback: fallback.map(|(settings, _)| settings.pool.clone()),
+        denies_trial: pool.fallback().is_trial_denied(),
         blocked: pool.blocked().map(|(since, last)| client_failures(since, last)),
         discovery_error: error.map(|error| (running.source(), error)),
         vanished_obstacle: vanished_obstacle(pool).map(|obstacle| obstacle.to_string()),

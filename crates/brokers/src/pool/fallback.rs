@@ -151,6 +151,11 @@ impl Fallback {
         self.is_on() && self.is_ready()
     }
 
+    /// Whether the clients stay at the fallback because the brokers deny those that try them.
+    pub fn is_trial_denied(&self) -> bool {
+        self.state.lock().has_denial()
+    }
+
     /// Whether a client that arrives now may stay.
     pub fn accepts_client(&self) -> bool {
         !self.is_on() || self.state.lock().accepts_client(now())

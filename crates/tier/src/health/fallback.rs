@@ -99,6 +99,11 @@ impl FallbackState {
         self.phase
     }
 
+    /// Whether the trial goes on because the brokers have denied its clients.
+    pub const fn has_denial(&self) -> bool {
+        self.has_denial
+    }
+
     /// When clients last changed between own brokers and fallback.
     pub const fn changed_at(&self) -> Option<Instant> {
         self.changed_at

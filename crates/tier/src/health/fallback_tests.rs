@@ -78,9 +78,10 @@ fn a_denial_neither_passes_a_trial_nor_fails_it() {
         assert!(!pool.state.needs_trial_client(pool.now, TIMES));
     }
     pool.run(1, &[]);
-    assert!(pool.state.needs_trial_client(pool.now, TIMES));
+    assert!(pool.state.needs_trial_client(pool.now, TIMES) && pool.state.has_denial());
     pool.state.record_served(pool.now);
     assert_eq!(pool.run(1, &[]), Own);
+    assert!(!pool.state.has_denial());
 }
 
 /// An id for each try: the same, none, and a new one.

@@ -114,7 +114,7 @@ impl<'f> TierPool<'f> {
         if !hangs {
             found.extend(self.weaknesses());
         }
-        found.extend([self.on_backup(), self.vanished()]);
+        found.extend([self.trial_denied(), self.on_backup(), self.vanished()]);
         found.into_iter().flatten().chain(down::problems(down, rest)).collect()
     }
 
@@ -158,6 +158,19 @@ impl<'f> TierPool<'f> {
                 "look at its log, and at its authentication backend; it still gets its even turn of new clients, which `tidegate drain` ends",
             ),
         ]
+    }
+
+    /// The fallback serves the denied clients, so no other problem shows why they do not return.
+    fn trial_denied(&self) -> Option<Problem> {
+        let denying = self.views.iter().filter(|(_, pool)| pool.denies_trial);
+        let members: Vec<_> = denying.map(|(member, _)| *member).collect();
+        let text = format!(
+            "the brokers of pool {} are back, but deny the clients that test them; the clients stay at the fallback",
+            self.name
+        );
+        let advice = "check the users and the authentication backend of these brokers; the clients return when one is accepted";
+        let problem = Problem::new(ProblemCause::LoginsRefused, Severity::Warn, text, advice);
+        (!members.is_empty()).then(|| problem.seen_by(members))
     }
 
     fn vanished(&self) -> Option<Problem> {

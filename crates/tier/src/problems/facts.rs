@@ -45,6 +45,8 @@ pub struct PoolCondition {
     pub outage_s: Option<u64>,
     /// The pool that serves its clients now.
     pub fallback: Option<String>,
+    /// Its brokers are back, and have denied the clients that were to test them.
+    pub denies_trial: bool,
     /// Why no client has got through for a long time, if ever.
     pub blocked: Option<ClientFailures>,
     /// Where its brokers come from, and why that fails.

@@ -281,6 +281,11 @@ const OF_BROKERS: &[Incident] = &[
         &[(C::NoBroker, Warn, "pool emqx has no working broker; pool spare serves")],
     ),
     incident(
+        "all are back without their passwords",
+        |tier| tier[0].pools[0].denies_trial = true,
+        &[(C::LoginsRefused, Warn, "the brokers of pool emqx are back, but deny")],
+    ),
+    incident(
         "one instance reaches none",
         |tier| outage(&mut tier[1..2]),
         &[(C::NoBroker, Error, "instance lb-2 reaches no broker of pool emqx")],
