@@ -41,6 +41,7 @@ async def test_the_routing_probe_needs_only_its_lines_uncommented(bed):
 
     links[C].loss = 1
     print(await eventually(lambda: command("pools"), lambda table: f"does not exchange messages with {A}:1883 and {B}:1883" in table, 60))
-    assert await states() == ["up", "up", "degraded"]
+    # The problem may come from an instance whose probe had its round sooner.
+    await eventually(states, lambda found: found == ["up", "up", "degraded"], 60)
     links[C].loss = 0
     await eventually(states, lambda found: found == ["up"] * 3, 60)
