@@ -1,6 +1,7 @@
 //! The search for a broker: picks one, makes an attempt, and does what [`next_step`] decides.
 
 use super::attempt::{Answered, Attempt, SearchLimits};
+use super::comeback::report_unserved;
 use super::dialer::{AttemptFailure, BrokerVerdict, ClientEnd, Dialer, FoundBroker};
 use super::joining::Joining;
 use super::pending_client::JoinRefusal;
@@ -98,9 +99,12 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             let stage = joining.state.lock().stage;
             self.record_abandoned(&slot, started, stage == SearchStage::Connecting);
         }
+        self.record_attempts();
         match (&request, &mut outcome) {
             (Some(request), Ok(found)) if found.answer.is_accepted() => request.served(),
             (Some(request), Ok(found)) if request.record_denial() => {
+                // The job that has closed the client would otherwise see only that it got in.
+                report_unserved(joining.wills, joining.origin, joining.connection);
                 let reply = std::mem::take(&mut found.answer.reply);
                 outcome = Err(JoinRefusal { end: CloseReason::ConnectFailed.into(), reply });
             }
@@ -109,7 +113,6 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             }
             _ => {}
         }
-        self.record_attempts();
         outcome
     }
 
