@@ -3,7 +3,7 @@
 //! AES-GCM keeps its safety margin for 2^24.5 records of full size (RFC 8446 §5.5). rustls counts
 //! records, whatever their size, and allows 2^24. But most MQTT messages are small and get a record
 //! each, so 1000 messages a second would use a key up in under five hours. The margin depends on
-//! the cipher's blocks, so rustls' limit is lifted, and [`KeyUsage`] counts in its place.
+//! the cipher's blocks, so rustls' limit is lifted, and `KeyUsage` counts in its place.
 
 use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
