@@ -244,7 +244,7 @@ impl SeedRoster {
             }
         }
         self.vacancies.reinstate(|name| self.seeds.values().any(|entry| entry.is_held_by(name)));
-        self.vacancies.observe(&instances(view), now);
+        self.vacancies.observe(&instances(view), view.own_generation, now);
         let unreported = self
             .unlisted_vacancies()
             .filter(|vacancy| attendance.is_removed(&vacancy.name) || is_forgotten(vacancy, view));

@@ -40,7 +40,7 @@ impl Scene {
     /// Replaces the members, each with the last byte of its address.
     fn see(&mut self, members: &[(&str, MemberState, u8)]) -> Attendance {
         let records = members.iter().map(|(name, state, _)| (*name, *state, facts(1, 0, &[])));
-        self.view = tier(records.collect(), self.now);
+        self.view.members = tier(records.collect(), self.now).members;
         for (member, (.., last)) in self.view.members.iter_mut().zip(members) {
             member.addr = address(*last);
         }
@@ -210,6 +210,79 @@ fn a_replacement_may_join_before_the_loss_is_noticed() {
     scene.view.members[0].last_message_at = Some(scene.origin);
     scene.at(2);
     assert_eq!(scene.see(&[]).vacancies, []);
+}
+
+/// `new` joins `b` and `c` after 1000 seconds.
+fn with_a_newcomer() -> Scene {
+    let mut scene = Scene::new();
+    scene.see(&[("b", Alive, 2), ("c", Alive, 3)]);
+    scene.at(1000);
+    scene.see(&[("b", Alive, 2), ("c", Alive, 3), ("new", Alive, 4)]);
+    scene
+}
+
+#[test]
+fn the_crash_of_a_newcomer_leaves_a_vacancy() {
+    let mut scene = with_a_newcomer();
+    scene.see(&[("b", Alive, 2), ("c", Alive, 3), ("new", Lost, 4)]);
+    assert_eq!(vacant(&scene.see(&[("b", Alive, 2), ("c", Alive, 3)])), ["new"]);
+}
+
+#[test]
+fn a_crash_shows_if_the_newcomer_turns_out_to_replace_another_instance() {
+    for (stopped_at, count) in [(1599, 1), (1600, 0)] {
+        let mut scene = with_a_newcomer();
+        scene.see(&[("b", Alive, 2), ("c", Lost, 3), ("new", Alive, 4)]);
+        scene.at(stopped_at);
+        assert_eq!(scene.see(&[("b", Gone, 2), ("new", Alive, 4)]).vacancies.len(), count);
+    }
+}
+
+#[test]
+fn a_short_partition_does_not_use_up_the_newcomer() {
+    let mut scene = with_a_newcomer();
+    scene.see(&[("b", Alive, 2), ("c", Lost, 3), ("new", Alive, 4)]);
+    scene.see(&[("b", Lost, 2), ("c", Lost, 3), ("new", Alive, 4)]);
+    assert_eq!(scene.see(&[("c", Alive, 3), ("new", Alive, 4)]).vacancies, []);
+}
+
+#[test]
+fn a_replacement_may_run_beside_its_predecessor_for_ten_minutes() {
+    for (overlap, c, count) in [(599, Alive, 0), (600, Alive, 1), (599, Lost, 1), (600, Lost, 2)] {
+        let mut scene = with_a_newcomer();
+        scene.at(1000 + overlap);
+        scene.see(&[("b", Lost, 2), ("c", c, 3), ("new", Alive, 4)]);
+        let mut left = vec![("c", c, 3), ("new", Alive, 4)];
+        left.retain(|(_, state, _)| *state == Alive);
+        assert_eq!(scene.see(&left).vacancies.len(), count, "{overlap} s, {c:?}");
+    }
+}
+
+#[test]
+fn the_successor_of_a_stopped_instance_hides_no_crash() {
+    let mut scene = Scene::new();
+    scene.see(&[("b", Alive, 2), ("c", Alive, 3)]);
+    scene.at(1000);
+    scene.see(&[("b", Gone, 2), ("c", Alive, 3)]);
+    scene.see(&[("c", Alive, 3), ("new", Alive, 4)]);
+    scene.at(1010);
+    scene.see(&[("c", Lost, 3), ("new", Alive, 4)]);
+    assert_eq!(vacant(&scene.see(&[("new", Alive, 4)])), ["c"]);
+}
+
+#[test]
+fn a_young_instance_takes_itself_for_the_replacement_of_an_old_one() {
+    for (younger_by, uptime, c, count) in
+        [(3600, 60, Alive, 0), (3600, 60, Lost, 1), (3600, 600, Alive, 1), (5, 60, Alive, 1)]
+    {
+        let mut scene = Scene::new();
+        scene.view.own_generation = younger_by * 1_000_000_000;
+        scene.see(&[("b", Alive, 2), ("c", Alive, 3)]);
+        scene.at(uptime);
+        scene.see(&[("b", Lost, 2), ("c", c, 3)]);
+        let left = Vec::from_iter((c == Alive).then_some(("c", c, 3)));
+        assert_eq!(scene.see(&left).vacancies.len(), count, "{younger_by} s, {uptime} s, {c:?}");
+    }
 }
 
 #[test]
