@@ -7,24 +7,27 @@ Lane = list[str]
 
 @dataclass(frozen=True)
 class Plan:
-    # What `beside_builds` needs, what cannot give way to it, and what fills the second core while `shipped` links.
+    # What `beside_builds` needs, and what cannot give way to it.
     builds: list[Lane]
-    # These run beside the next lane, with only the CPU time that it leaves.
+    # It runs beside those, and `idle_builds` reuse its libraries.
+    shared_build: Lane
+    # These follow it, with only the CPU time that the others leave.
     idle_builds: list[Lane]
     beside_builds: Lane
-    # These run in the same way beside all that follows.
+    # These run in the same way once all is built.
     background: list[Lane]
     # Tests in real time that mostly wait, and then those that need the cores.
     waiting: list[Lane]
     one_by_one: Lane
 
     def sections(self) -> list[str]:
-        lanes = (*self.builds, *self.idle_builds, self.beside_builds, *self.background, *self.waiting, self.one_by_one)
+        lanes = (*self.builds, self.shared_build, *self.idle_builds, self.beside_builds, *self.background, *self.waiting, self.one_by_one)
         return [name for lane in lanes for name in lane]
 
 
 PLAN = Plan(
-    builds=[["shipped"], ["debug"], ["dockerfile", "systemd-image"]],
+    builds=[["shipped"], ["dockerfile", "systemd-image"]],
+    shared_build=["debug"],
     idle_builds=[["helpers"], ["build-arm64"]],
     # They mostly wait. Their cgroup comes before all other work, and so stalls a neighbour whenever pods start, which no build minds.
     beside_builds=["kubernetes", "kubernetes-ipv6"],

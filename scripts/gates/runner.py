@@ -29,12 +29,15 @@ class Runner:
     timeout_s: float = 3 * 3600
 
     async def run(self, plan: Plan) -> None:
-        await self._stage(plan.builds)
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._stage(plan.idle_builds, prefix=IDLE))
-            await self._stage([plan.beside_builds])
-        async with asyncio.TaskGroup() as group:
+            builds = group.create_task(self._stage(plan.builds))
+            await self._stage([plan.shared_build])
+            idle_builds = group.create_task(self._stage(plan.idle_builds, prefix=IDLE))
+            await builds
+            beside_builds = group.create_task(self._stage([plan.beside_builds]))
+            await idle_builds
             group.create_task(self._stage(plan.background, prefix=IDLE))
+            await beside_builds
             await self._stage(plan.waiting)
             await self._stage([plan.one_by_one])
 

@@ -28,7 +28,7 @@ esac
 def gate(folder, *sections, **options):
     # A shell's background job ignores it, and the sections would inherit that. The gate itself has a handler, too.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    plan = Plan([], [], [], [], [], list(sections))
+    plan = Plan([], [], [], [], [], [], list(sections))
     record = Record(folder, plan.sections())
     return record, lambda: Runner(["sh", "-c", SECTIONS, str(folder)], record, lambda: None, **options).run(plan)
 
