@@ -21,27 +21,32 @@ from .world import CLIENT_SOURCE, RETRY_S, World, first, report, shares
 # Both Paho libraries double the pause, from one second.
 KINDS = {"c": ("model clients", TTL_S, RETRY_S), "p": ("Paho C", TTL_S, 16), "j": ("Java", 30, 32)}
 MARGIN_S = 5
+JVMS_MAX = 20
 
 
 async def kill(world: World, name: str = ZONE) -> bool:
-    """Kills the instance with the lowest address under 300 clients. Static records only have to give a result."""
+    """Kills the instance with the lowest address under 300 clients or more. Static records only have to give a result."""
     programs = os.environ["NAME_PROGRAMS"]
     world.arrive(240, name)
     for number, resolver in zip(range(40), itertools.cycle(RESOLVERS.values())):
         world.start_program(resolver, f"{programs}/with_paho", f"p{number}", name, "1883", "4")
         await asyncio.sleep(0.05)
-    # The threads of a JVM share its cache, and so one address.
-    for number, resolver in enumerate(RESOLVERS.values()):
-        world.start_program(resolver, "java", "-Xshare:auto", "-cp", programs, "OneAddress", f"j{number}-", name, "5")
+    started = 280
 
     async def are_all_connected() -> bool:
-        return sum(await world.loads()) == 300
+        return sum(await world.loads()) == started
 
     def connects() -> collections.Counter[str]:
         return collections.Counter(client for broker in world.site.brokers for client in broker.connects())
 
-    await until_ready("300 clients are connected", are_all_connected)
-    victims = {client["client_id"] for client in (await world.tier.get(0, "clients?limit=300"))["clients"]}
+    # The threads of a JVM share its cache, and so one address. With one JVM for each resolver, all may miss the instance.
+    for number, resolver in zip(range(1, JVMS_MAX + 1), itertools.cycle(RESOLVERS.values())):
+        world.start_program(resolver, "java", "-Xshare:auto", "-cp", programs, "OneAddress", f"j{number}-", name, "5")
+        started += 5
+        await until_ready(f"{started} clients are connected", are_all_connected)
+        victims = {client["client_id"] for client in (await world.tier.get(0, f"clients?limit={started}"))["clients"]}
+        if number >= len(RESOLVERS) and any(client.startswith("j") for client in victims):
+            break
     before, killed_at, back_s = connects(), time.monotonic(), {}
     world.site.kill_instance(0)
 
