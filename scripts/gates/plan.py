@@ -28,11 +28,11 @@ class Plan:
 PLAN = Plan(
     builds=[["shipped"], ["dockerfile", "systemd-image"]],
     shared_build=["debug"],
-    idle_builds=[["helpers"], ["build-arm64"]],
+    idle_builds=[["helpers"], ["releases", "build-arm64"]],
     # They mostly wait. Their cgroup comes before all other work, and so stalls a neighbour whenever pods start, which no build minds.
     beside_builds=["kubernetes", "kubernetes-ipv6"],
-    # `large` and most of `seeds` use one core each, so they come first. `conduct` can use all cores.
-    background=[["large", "firmware", "oldest"], ["advisories", "seeds", "conduct"]],
+    # `large` and most of `seeds` use one core each, so they come first. `large` takes as long as all the others.
+    background=[["large"], ["advisories", "seeds", "firmware", "conduct", "oldest"]],
     waiting=[
         ["names"],
         ["incidents", "libraries", "older", "split", "fresh-imports", "fresh-chains", "devices", "resumption"],

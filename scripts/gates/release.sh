@@ -91,6 +91,9 @@ run_debug() {
 run_helpers() {
     optimised_loadgen
     ./scripts/sim.sh --build
+}
+
+run_releases() {
     last_release
     each ./scripts/package/build-released.sh "${OLDER_RELEASES[@]}"
 }
