@@ -1,7 +1,7 @@
 //! Tests: holds whose clients come back at a bad moment, which few generated runs meet.
 
 use super::brokers::Link;
-use super::devices::{Change, Device};
+use super::devices::{Change, Device, DeviceWill};
 use super::threads::{now_ms, sleep_ms};
 use super::world::{Setup, World};
 use std::sync::Arc;
@@ -129,6 +129,23 @@ fn no_will_follows_a_device_that_returns_while_its_will_waits_for_a_silent_membe
             assert_eq!(late.count(), 0, "killed: {is_killed}");
         });
     }
+}
+
+#[test]
+fn a_device_with_a_new_id_cancels_one_will_on_a_shared_topic_and_an_earlier_device_none() {
+    Setup::new(1, 3, 1).run(|world| async move {
+        let will = Some(DeviceWill { topic: 0, delay_s: 0 });
+        let device =
+            |id| Device { will, change: Change::ClientId, absence: None, ..Device::plain(id) };
+        world.populate((0..).map(device).zip([0, 0, 1, 2].map(Some)), 1).await;
+        for number in 0..3 {
+            world.order(0, &format!("clients/172.16.0.{number}/kick")).await.unwrap();
+        }
+        sleep_ms(2000).await;
+        world.call_back(0, 2);
+        sleep_ms(40_000).await;
+        assert_eq!((world.closed(), wills(&world)), (3, 2));
+    });
 }
 
 /// Stops the first of two instances, and returns when it holds the will of the only device.
