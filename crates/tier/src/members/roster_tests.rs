@@ -273,7 +273,7 @@ fn the_successor_of_a_stopped_instance_hides_no_crash() {
 #[test]
 fn a_young_instance_takes_itself_for_the_replacement_of_an_old_one() {
     for (younger_by, uptime, c, count) in
-        [(3600, 60, Alive, 0), (3600, 60, Lost, 1), (3600, 600, Alive, 1), (5, 60, Alive, 1)]
+        [(3600, 60, Alive, 0), (3600, 60, Lost, 2), (3600, 600, Alive, 1), (5, 60, Alive, 1)]
     {
         let mut scene = Scene::new();
         scene.view.own_generation = younger_by * 1_000_000_000;
@@ -283,6 +283,17 @@ fn a_young_instance_takes_itself_for_the_replacement_of_an_old_one() {
         let left = Vec::from_iter((c == Alive).then_some(("c", c, 3)));
         assert_eq!(scene.see(&left).vacancies.len(), count, "{younger_by} s, {uptime} s, {c:?}");
     }
+}
+
+#[test]
+fn the_crash_of_the_last_instance_in_a_rolling_restart_leaves_a_vacancy() {
+    let mut scene = Scene::new();
+    scene.view.own_generation = 3600 * 1_000_000_000;
+    scene.see(&[("b", Alive, 2), ("c", Alive, 3)]);
+    scene.view.members[0].generation = scene.view.own_generation;
+    scene.view.members[1].state = Lost;
+    scene.at(60);
+    assert_eq!(vacant(&scene.see(&[("b", Alive, 2)])), ["c"]);
 }
 
 #[test]

@@ -66,9 +66,10 @@ impl UsualSize {
         }
     }
 
-    /// Until a size has settled, this instance may itself be a replacement. It cannot tell that from a restart.
-    fn get(&self) -> Option<usize> {
-        self.settled.or_else(|| (self.elders > 0).then_some(self.elders))
+    /// Until a size has settled, this instance may itself be a replacement. It cannot tell that from a
+    /// restart, so it only assumes it while an elder is left that would report a crash.
+    fn get(&self, elders_left: usize) -> Option<usize> {
+        self.settled.or_else(|| (elders_left > 0).then_some(self.elders))
     }
 }
 
@@ -108,6 +109,8 @@ impl Vacancies {
         own_generation: u64,
         now: Instant,
     ) {
+        let serving = instances.clone().filter(|member| serves(member));
+        let elders = serving.clone().filter(|member| is_elder(member, own_generation)).count();
         for member in instances.clone() {
             let new = KnownInstance { joined_at: now, was_serving: false, is_dismissed: false };
             let known = self.known.entry(Arc::clone(&member.id)).or_insert(new);
@@ -117,16 +120,14 @@ impl Vacancies {
             } else if !std::mem::take(&mut known.is_dismissed) && was_serving {
                 let is_old =
                     now >= known.joined_at + OVERLAP_MAX || is_elder(member, own_generation);
-                self.add(member, self.usual_size.get().filter(|_| is_old));
+                self.add(member, self.usual_size.get(elders).filter(|_| is_old));
             }
         }
         self.known.retain(|name, _| instances.clone().any(|member| member.id == *name));
-        let serving = instances.clone().filter(|member| serves(member));
         for member in serving.clone() {
             self.fill_with(member);
         }
-        let size = self.cover(1 + serving.clone().count(), now);
-        let elders = serving.filter(|member| is_elder(member, own_generation)).count();
+        let size = self.cover(1 + serving.count(), now);
         self.usual_size.record(size, elders, now);
     }
 
