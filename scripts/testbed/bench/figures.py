@@ -68,7 +68,7 @@ LINES = (
 )
 # The columns of the table of impatient clients, with row and contender.
 IMPATIENT = {
-    "tidegate": ("impatient", "tidegate"),
+    "tidegate": ("impatient", "installed"),
     "HAProxy": ("impatient", "haproxy"),
     "HAProxy, tuned": ("impatient-tuned", "haproxy"),
     "NGINX": ("impatient", "nginx"),

@@ -126,7 +126,7 @@ def _published() -> list[Row]:
         Row("looked-at", "message among 9000 clients, ten open status pages", loads.looked_at, ("tidegate",), PAGES, LOOKING, 1),
         Row("workers-qos1", "message, TLS, one and two workers", _messages("p256"), WORKERS, CPU, TWO_WORKERS),
         Row("workers-connect", "new connection, TLS, P-256, one and two workers", _connects("p256"), WORKERS, CPU, TWO_WORKERS),
-        _impatient("impatient", "storm of impatient clients", _load(loads.impatient, "costly"), ("tidegate", *TUNABLE), COMING_BACK),
+        _impatient("impatient", "storm of impatient clients", _load(loads.impatient, "costly"), ("installed", *TUNABLE), COMING_BACK),
         _impatient("impatient-tuned", "the same, tuned for it", _load(loads.impatient, "tuned"), TUNABLE, COMING_BACK),
     ]
 

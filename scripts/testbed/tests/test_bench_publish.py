@@ -105,7 +105,9 @@ def test_stored_results_fill_all_pages(repository: Path) -> None:
 def test_the_readme_has_the_figures_of_the_binary_that_its_command_installs(repository: Path) -> None:
     results = generated()
     scale(results, "connect-plain", "installed", 2.5)
+    results.rows["impatient"].rounds[0]["installed"]["in_percent"] = 42
     publish(results, repository)
+    assert "| clients that are in after 60 s | 42 % |" in (repository / "docs/performance.md").read_text()
     assert re.search(r"new connection without TLS \| 1\.\d\d \| 2\.\d\d \|", (repository / "README.md").read_text())
 
 
