@@ -457,12 +457,13 @@ async fn clients_that_stay_keep_no_rules_alive_after_a_reload() {
     let live = LiveInstance::start(WORKERS, file).await;
     let mut devices = Vec::new();
     let mut sizes_kb = Vec::new();
-    for _ in 0..16 {
+    for reloads in 1..=16 {
         for _ in 0..16 {
             devices.push(Device::connect(bind, &format!("meter-{}", devices.len())).await);
         }
-        let (code, output) = live.reload(WORKERS, &file(&live.brokers));
-        assert_eq!(code, 0, "{output}");
+        // On a busy machine, so many rules take longer than `tidegate reload` waits.
+        live.process.send_sighup();
+        live.process.running.wait_logged_for_file(reloads, "reloaded").await;
         let size = live.process.running.status_field("RssAnon").unwrap();
         sizes_kb.push(size.trim_end_matches(" kB").parse::<u64>().unwrap());
     }
