@@ -7,7 +7,7 @@ use rcgen::{
 use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, ConfigBuilder, RootCertStore, crypto};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, SupportedProtocolVersion, crypto};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,22 +17,41 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pub cert_pem: String,
+    /// The intermediates from this authority up to its root. Empty for a root.
+    chain_pem: String,
 }
 
 pub struct Identity {
+    /// The certificate, followed by its intermediates.
     pub cert_pem: String,
     pub key_pem: String,
 }
 
 impl Authority {
     pub fn new() -> Self {
-        let mut params = CertificateParams::new(Vec::new()).expect("no names");
-        params.distinguished_name.push(DnType::CommonName, "tidegate test authority");
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
+        Self::root(authority_params("tidegate test authority"))
+    }
+
+    /// A self-signed authority, usually from [`authority_params`].
+    pub fn root(params: CertificateParams) -> Self {
+        let key = new_key();
         let cert_pem = params.self_signed(&key).expect("self-signed").pem();
-        Self { issuer: Issuer::new(params, key), cert_pem }
+        Self { issuer: Issuer::new(params, key), cert_pem, chain_pem: String::new() }
+    }
+
+    /// An authority below this one, with a serial number by which it can be revoked.
+    pub fn intermediate(&self, common_name: &str, serial: u64) -> Self {
+        let mut params = authority_params(common_name);
+        params.serial_number = Some(serial.into());
+        let key = new_key();
+        let cert_pem = params.signed_by(&key, &self.issuer).expect("signed").pem();
+        let chain_pem = format!("{cert_pem}{}", self.chain_pem);
+        Self { issuer: Issuer::new(params, key), cert_pem, chain_pem }
+    }
+
+    /// The authority's own certificate and key, as a self-signed device uses them.
+    pub fn identity(&self) -> Identity {
+        Identity { cert_pem: self.cert_pem.clone(), key_pem: self.issuer.key().serialize_pem() }
     }
 
     /// A certificate for a listener. `names`: DNS names or IP addresses.
@@ -58,7 +77,16 @@ impl Authority {
 
     /// A certificate revocation list as PEM, valid until 2049.
     pub fn revocation_list(&self, serials: &[u64]) -> String {
-        let this_update = rcgen::date_time_ymd(2026, 1, 1);
+        self.revocation_list_between(2026, 2049, serials)
+    }
+
+    /// A certificate revocation list as PEM that expired in 2021.
+    pub fn expired_revocation_list(&self, serials: &[u64]) -> String {
+        self.revocation_list_between(2020, 2021, serials)
+    }
+
+    fn revocation_list_between(&self, from_year: i32, to_year: i32, serials: &[u64]) -> String {
+        let this_update = rcgen::date_time_ymd(from_year, 1, 1);
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: (*serial).into(),
             revocation_time: this_update,
@@ -67,7 +95,7 @@ impl Authority {
         });
         let params = CertificateRevocationListParams {
             this_update,
-            next_update: rcgen::date_time_ymd(2049, 1, 1),
+            next_update: rcgen::date_time_ymd(to_year, 1, 1),
             crl_number: 1.into(),
             issuing_distribution_point: None,
             revoked_certs: revoked.collect(),
@@ -77,10 +105,10 @@ impl Authority {
         list.pem().expect("PEM")
     }
 
-    fn sign(&self, params: &CertificateParams) -> Identity {
-        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
+    pub fn sign(&self, params: &CertificateParams) -> Identity {
+        let key = new_key();
         let cert = params.signed_by(&key, &self.issuer).expect("signed");
-        Identity { cert_pem: cert.pem(), key_pem: key.serialize_pem() }
+        Identity { cert_pem: cert.pem() + &self.chain_pem, key_pem: key.serialize_pem() }
     }
 
     /// A client configuration that trusts only this authority, without a client certificate and ALPN.
@@ -89,24 +117,55 @@ impl Authority {
     }
 
     pub fn client_config_with(&self, identity: &Identity) -> Arc<ClientConfig> {
-        let cert = CertificateDer::from_pem_slice(identity.cert_pem.as_bytes()).expect("own PEM");
-        let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).expect("own PEM");
-        Arc::new(builder(&self.cert_pem).with_client_auth_cert(vec![cert], key).expect("own key"))
+        self.client_config_for(rustls::DEFAULT_VERSIONS, Some(identity))
     }
+
+    /// A client configuration with only these versions of TLS. Connections that share a
+    /// configuration resume its sessions.
+    pub fn client_config_for(
+        &self,
+        versions: &[&'static SupportedProtocolVersion],
+        identity: Option<&Identity>,
+    ) -> Arc<ClientConfig> {
+        let builder = builder(&self.cert_pem, versions);
+        let Some(identity) = identity else {
+            return Arc::new(builder.with_no_client_auth());
+        };
+        let chain = CertificateDer::pem_slice_iter(identity.cert_pem.as_bytes());
+        let chain = chain.collect::<Result<_, _>>().expect("own PEM");
+        let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).expect("own PEM");
+        Arc::new(builder.with_client_auth_cert(chain, key).expect("own key"))
+    }
+}
+
+/// The fields of a CA without limits that signs certificates and revocation lists.
+pub fn authority_params(common_name: &str) -> CertificateParams {
+    let mut params = CertificateParams::new(Vec::new()).expect("no names");
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")
 }
 
 /// A client configuration that trusts only the authority with this certificate.
 pub fn trusting(cert_pem: &str) -> Arc<ClientConfig> {
-    Arc::new(builder(cert_pem).with_no_client_auth())
+    Arc::new(builder(cert_pem, rustls::DEFAULT_VERSIONS).with_no_client_auth())
 }
 
-fn builder(cert_pem: &str) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+fn builder(
+    cert_pem: &str,
+    versions: &[&'static SupportedProtocolVersion],
+) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let mut roots = RootCertStore::empty();
     let own = CertificateDer::from_pem_slice(cert_pem.as_bytes()).expect("PEM");
     roots.add(own).expect("a certificate");
     // The test brokers add a second provider to the build, so rustls has no default one.
     ClientConfig::builder_with_provider(Arc::new(crypto::aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(versions)
         .expect("aws-lc-rs has TLS 1.2 and 1.3")
         .with_root_certificates(roots)
 }
