@@ -7,6 +7,7 @@ use tidegate_api::clients::ClientsView;
 use tidegate_api::closing::{ClosingMemberView, ClosingView};
 use tidegate_api::history::{HistoryQuery, HistoryView};
 use tidegate_api::listeners::ListenerView;
+use tidegate_api::member_reply::BanCountReply;
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::PendingResponses;
 use tidegate_api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
@@ -112,8 +113,9 @@ pub trait WalkingBackend: AdminBackend {
     /// A scrape, in the `OpenMetrics` text format. Before Linux 6.2, counting the open files lists all of them.
     fn metrics(&self) -> String;
 
-    /// The number of this instance's connections that a ban of these addresses would close.
-    fn count_banned(&self, network: Network) -> usize;
+    /// The number of this instance's connections that a ban of these addresses would close, and
+    /// where it would not apply.
+    fn count_banned(&self, network: Network) -> BanCountReply;
 
     /// Live connections of this instance. With [`ClientQuery::selector`] also those that ended recently.
     fn clients(&self, query: &ClientQuery) -> ClientsView;

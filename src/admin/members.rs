@@ -98,7 +98,9 @@ pub(super) fn respond_to_member(
             history::fitted(|query| backend.history(query), query, bytes_max)
         }
         MemberRequest::Kick { selector, rate } => closes(backend.kick(&selector, rate)),
-        MemberRequest::CountBanned(network) => closes(backend.count_banned(network)),
+        MemberRequest::CountBanned(network) => {
+            Some(json!(backend.count_banned(network)).to_string())
+        }
         MemberRequest::Empty { endpoint, pool, rate } => {
             closes(backend.empty(endpoint, pool.as_deref(), rate))
         }

@@ -6,9 +6,13 @@ use super::walker::AdminApi;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use serde_json::json;
+use std::collections::BTreeMap;
+use std::future::ready;
 use std::net::SocketAddr;
 use tidegate_api::bans::{BanChange, BanError, BanOrder, BannedView};
+use tidegate_api::member_reply::BanCountReply;
 use tidegate_api::member_request::MemberRequest;
+use tidegate_api::members::MemberResponse;
 use tidegate_api::orders::{OrderView, OverrideError, sum_counts};
 use tidegate_api::route::{FORCE, OverrideQuery, query_of};
 use tidegate_runtime::units::format_duration;
@@ -51,11 +55,15 @@ pub(super) async fn ban(api: &AdminApi, order: &BanOrder, peer: SocketAddr) -> A
     let (backend, BanOrder { network, on, lasts, reason }) = (&*api.backend, order);
     // The members begin to close connections as soon as they have the ban.
     let mut counts = None;
+    let mut warnings = Vec::new();
     if *on {
         let network = *network;
         let others = backend.query_members(&MemberRequest::CountBanned(network));
         let own = api.order(move |backend| backend.count_banned(network)).await;
-        counts = Some(sum_counts(backend.name(), own, vec![others]).await);
+        let others = others.await;
+        warnings = exemption_warnings(backend.name(), own.exempt_on, &others);
+        let others = Box::pin(ready(others));
+        counts = Some(sum_counts(backend.name(), own.connections, vec![others]).await);
     }
     let stored = backend.save_result();
     let BanChange { ended, within } = match backend.ban(order) {
@@ -85,8 +93,27 @@ pub(super) async fn ban(api: &AdminApi, order: &BanOrder, peer: SocketAddr) -> A
             not_stored,
             connections: counts.as_ref().map(|counts| counts.connections),
             members: counts.map(|counts| counts.members).unwrap_or_default(),
+            warnings,
         }),
     )
+}
+
+/// One warning for each listener of the tier on which a ban does not keep all its addresses out.
+fn exemption_warnings(name: &str, own: Vec<String>, others: &[MemberResponse]) -> Vec<String> {
+    let mut instances: BTreeMap<_, _> =
+        own.into_iter().map(|listener| (listener, vec![name])).collect();
+    for response in others {
+        for listener in response.read::<BanCountReply>().unwrap_or_default().exempt_on {
+            instances.entry(listener).or_default().push(&response.member);
+        }
+    }
+    let warnings = instances.iter().map(|(listener, instances)| {
+        format!(
+            "listener {listener} on {} still serves banned addresses that are in its allow_file; take them out of that file",
+            instances.join(", ")
+        )
+    });
+    warnings.collect()
 }
 
 /// Logs an order, and describes its effect. `empties`: it is the drain with which `empty` begins.

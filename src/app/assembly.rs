@@ -175,7 +175,7 @@ impl Assembly {
                 worker_slots: Arc::clone(&self.worker_slots),
                 tier: tier.clone(),
                 active_config: self.pool_deps.active_config.clone(),
-                close_banned: Arc::new(move || closer.apply_bans()),
+                close_banned: Arc::new(move |bans| closer.apply_bans(bans)),
             },
             ban_tasks: closer_tasks.group(),
             closer_tasks,

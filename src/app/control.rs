@@ -164,6 +164,8 @@ impl Control {
             stop: self.stop.clone(),
         };
         let mut upgrader = assembly.upgrader(link, &tier, closer);
+        // Before the first accept: banned clients already wait in the queues of inherited sockets.
+        upgrader.bans.clone().start(&upgrader.ban_tasks);
         let mut listeners = self.listeners;
         listeners.commit(self.prepared, &self.config, &pools);
         if let Some(cluster) = tier.cluster() {
@@ -176,7 +178,6 @@ impl Control {
         listeners.store_in_systemd();
         let reload_socket =
             path.as_ref().and_then(|_| ReloadSocket::open(&channels.reloads, &tasks));
-        upgrader.bans.clone().start(&upgrader.ban_tasks);
         let handles_signals = path.is_some();
         let reloader = Reloader {
             path,

@@ -3,45 +3,45 @@
 
 use super::closer::{CloseJob, Closer, until_finished};
 use super::selection::{Selection, Selector};
-use crate::running::listeners::ActiveListener;
 use std::sync::Arc;
-use tidegate_relay::listener::WorkerSlot;
+use tidegate_relay::listener::{AccessList, AddressSet};
 use tidegate_relay::relay::ConnectionView;
 use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 use tidegate_wire::network::Network;
 
+/// The connections that some bans apply to.
+struct BanScope {
+    bans: Arc<AddressSet>,
+    /// By the name of their listener.
+    access_lists: Vec<(String, Arc<AccessList>)>,
+}
+
+impl BanScope {
+    fn contains(&self, connection: &ConnectionView<'_>) -> bool {
+        let client = connection.client().ip();
+        match self.access_lists.iter().find(|(name, _)| *name == connection.origin().listener) {
+            Some((_, access_list)) => access_list.is_hit_by(&self.bans, client),
+            None => self.bans.contains(client),
+        }
+    }
+}
+
 impl Closer {
     /// The number of connections that a ban of these addresses would close.
     pub(crate) fn count_banned(&self, network: Network) -> usize {
-        let (listeners, mut count) = (self.listeners.load_full(), 0);
-        for WorkerSlot { registry, clock } in &*self.worker_slots {
-            registry.scan(clock, 0, |connection| {
-                let client = connection.client().ip();
-                let is_exempt = |active: &ActiveListener| {
-                    active.settings.name == connection.origin().listener
-                        && active.access_list.exempts_any_of(Network::containing(client, 32, 128))
-                };
-                count += usize::from(network.contains(client) && !listeners.iter().any(is_exempt));
-                true
-            });
-        }
+        let bans = Arc::new(AddressSet::from_iter([network]));
+        let scope = BanScope { bans, access_lists: self.listeners.access_lists() };
+        let mut count = 0;
+        self.visit(|_, connection| count += usize::from(scope.contains(connection)));
         count
     }
 
-    /// Call this after each change of the operators' bans. Connections whose ban was lifted stay open.
-    pub(crate) fn apply_bans(&self) {
-        let listeners = Arc::clone(&self.listeners);
-        let is_banned = move |connection: &ConnectionView<'_>| {
-            let (listeners, client) = (listeners.load(), connection.client().ip());
-            let mut listeners = listeners.iter();
-            let listener =
-                listeners.find(|active| active.settings.name == connection.origin().listener);
-            listener.is_some_and(|active| {
-                active.access_list.is_banned_by_operators(client)
-                    && active.access_list.is_banned(client)
-            })
-        };
+    /// Call this after each change of the operators' bans, or of an `allow_file`. Connections whose
+    /// ban was lifted stay open.
+    pub(crate) fn apply_bans(&self, bans: Arc<AddressSet>) {
+        let scope = BanScope { bans, access_lists: self.listeners.access_lists() };
+        let is_banned = move |connection: &ConnectionView<'_>| scope.contains(connection);
         self.submit(CloseJob {
             key: JobKey::new(JobCause::Ban),
             selection: Selection::Repeated(Selector::Matching(Box::new(is_banned))),

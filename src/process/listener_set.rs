@@ -319,7 +319,7 @@ impl ListenerSet {
             let mut settings = active.iter().map(|active| &active.settings);
             settings.any(|settings| settings.name == *listener && settings.has_rule(rule, pool))
         });
-        self.active.store(Arc::new(active));
+        self.active.replace(active);
     }
 
     pub(crate) const fn banned(&self) -> &Arc<BannedAddresses> {

@@ -47,8 +47,8 @@ pub(crate) struct Bans {
     pub(crate) worker_slots: Arc<[WorkerSlot]>,
     pub(crate) tier: Tier,
     pub(crate) active_config: ConfigReceiver,
-    /// Called when operators' bans have changed, to close the connections of their addresses.
-    pub(crate) close_banned: Arc<dyn Fn() + Send + Sync>,
+    /// Closes the connections of the addresses that operators have banned.
+    pub(crate) close_banned: Arc<dyn Fn(Arc<AddressSet>) + Send + Sync>,
 }
 
 /// The networks that this instance has banned lately.
@@ -65,8 +65,10 @@ fn automatic(network: Network, lasts: Option<Duration>, reason: String) -> Order
 }
 
 impl Bans {
-    /// Starts applying the tier's bans, and requesting automatic ones.
+    /// Starts applying the tier's bans, and requesting automatic ones. The known bans are in force
+    /// when this returns.
     pub(crate) fn start(self, tasks: &Tasks) {
+        self.enforce(&self.tier.orders.now().bans, &[]);
         tasks.spawn(async move {
             tokio::join!(self.follow(), self.ban_violators());
         });
@@ -173,6 +175,10 @@ fn log_ban(line: &LimitedEvent<BanVerdict>, is_shadow: bool) {
     }
 }
 
+fn by_operators(bans: &[Ban]) -> impl Iterator<Item = &Ban> {
+    bans.iter().filter(|ban| !ban.is_automatic)
+}
+
 /// The remaining time and the whole duration.
 fn durations(ban: &Ban, now_ms: u64) -> (Duration, Duration) {
     let until_ms = ban.word.until_ms.unwrap_or(now_ms);
@@ -187,18 +193,42 @@ impl Bans {
     /// Applies the tier's bans to this instance.
     async fn follow(&self) {
         let mut view = self.tier.orders.view();
-        let (mut known, mut log_limiter) = (Arc::default(), LiftLogLimiter::default());
+        let mut listeners = self.listeners.changes();
+        let mut log_limiter = LiftLogLimiter::default();
+        let mut known = Arc::clone(&view.borrow_and_update().bans);
+        self.apply(&known, &[], &mut log_limiter);
         loop {
-            let bans = Arc::clone(&view.borrow_and_update().bans);
-            // The list is also rebuilt for other orders.
-            if bans != known {
-                self.apply(&bans, &known, &mut log_limiter);
-                known = bans;
-            }
-            if view.changed().await.is_err() {
-                return;
+            tokio::select! {
+                biased;
+                // A banned address may have left an `allow_file`.
+                Ok(()) = listeners.changed() => {
+                    if by_operators(&known).next().is_some() {
+                        (self.close_banned)(self.banned.by_operators());
+                    }
+                }
+                changed = view.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    let bans = Arc::clone(&view.borrow_and_update().bans);
+                    // The list is also rebuilt for other orders.
+                    if bans != known {
+                        self.apply(&bans, &known, &mut log_limiter);
+                        known = bans;
+                    }
+                }
             }
         }
+    }
+
+    /// Makes the listeners refuse banned addresses. `lifted`: networks whose automatic bans do not
+    /// count. An operator's ban of the same network stays in force.
+    fn enforce(&self, bans: &[Ban], lifted: &[Network]) {
+        let all = bans.iter().filter(|ban| !ban.is_automatic || !lifted.contains(&ban.network));
+        self.banned.set(
+            all.map(|ban| ban.network).collect(),
+            by_operators(bans).map(|ban| ban.network).collect(),
+        );
     }
 
     fn apply(&self, bans: &[Ban], known: &[Ban], log_limiter: &mut LiftLogLimiter) {
@@ -215,19 +245,14 @@ impl Bans {
         let ours = Arc::clone(&self.tier.view().borrow().own_id);
         let theirs = new_automatic.iter().filter(|ban| *ban.word.by != *ours);
         let exempted = self.lift_exempt_bans(theirs.map(|ban| ban.network).collect(), log_limiter);
-        // An operator's ban of the same network stays in force.
-        let by_operators = here.iter().filter(|(_, is_automatic)| !is_automatic);
-        let enforced = here
-            .iter()
-            .filter(|(network, is_automatic)| !is_automatic || !exempted.contains(network));
-        let enforced = enforced.map(|(network, _)| *network).collect();
-        self.banned.set(enforced, by_operators.map(|(network, _)| *network).collect());
+        self.enforce(bans, &exempted);
         let gone = known.iter().filter(|ban| ban.is_automatic && !here.contains(&key(ban)));
         for ban in gone.filter(|ban| ban.word.is_active(now_ms)) {
             self.abuse_tracker.reset(ban.network);
         }
-        if here.symmetric_difference(&before).any(|(_, is_automatic)| !is_automatic) {
-            (self.close_banned)();
+        // A repeated ban differs in its stamp, and closes what it has counted like the first one.
+        if by_operators(bans).ne(by_operators(known)) {
+            (self.close_banned)(self.banned.by_operators());
         }
     }
 
@@ -296,8 +321,7 @@ pub(crate) fn order(orders: &Orders, request: &BanOrder) -> Result<BanChange, Ba
         .collect();
     let is_wider = |wider: &Network| *wider != network && wider.contains_network(network);
     let within = view.bans.iter().map(|ban| ban.network).find(is_wider);
-    let by_operators = view.bans.iter().filter(|ban| !ban.is_automatic);
-    if request.on && matching.is_empty() && by_operators.count() >= BANS_MAX {
+    if request.on && matching.is_empty() && by_operators(&view.bans).count() >= BANS_MAX {
         return Err(BanError::TooMany(BANS_MAX));
     }
     if !request.on && matching.is_empty() {

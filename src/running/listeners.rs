@@ -1,10 +1,13 @@
-//! The listeners that accept clients now. Their sockets are in `process::listener_set`, because they pass from process to process.
+//! The listeners that accept clients now, and removed ones that still have clients. Their sockets are in `process::listener_set`, because they pass from process to process.
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
+use std::collections::HashSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tidegate_relay::listener::{AccessList, Settings};
 use tidegate_tls::Store;
+use tidegate_wire::network::Network;
+use tokio::sync::watch;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ActiveListener {
@@ -15,5 +18,86 @@ pub(crate) struct ActiveListener {
     pub(crate) access_list: Arc<AccessList>,
 }
 
-/// All accepting listeners, for the admin API and for reloads. Clones share them.
-pub(crate) type ActiveListeners = Arc<ArcSwap<Vec<ActiveListener>>>;
+/// A listener that a reload has removed or renamed. Its clients stay connected, and keep its parts
+/// alive.
+#[derive(Clone, Debug)]
+struct RemovedListener {
+    name: String,
+    access_list: Weak<AccessList>,
+}
+
+/// The listeners of an instance, for the admin API, the closer and reloads.
+#[derive(Debug, Default)]
+pub(crate) struct ListenerTable {
+    active: ArcSwap<Vec<ActiveListener>>,
+    /// The latest comes first.
+    removed: ArcSwap<Vec<RemovedListener>>,
+    changes: watch::Sender<()>,
+}
+
+pub(crate) type ActiveListeners = Arc<ListenerTable>;
+
+impl ListenerTable {
+    /// The accepting listeners, for a short look.
+    pub(crate) fn load(&self) -> Guard<Arc<Vec<ActiveListener>>> {
+        self.active.load()
+    }
+
+    pub(crate) fn load_full(&self) -> Arc<Vec<ActiveListener>> {
+        self.active.load_full()
+    }
+
+    /// Makes these the accepting listeners.
+    pub(crate) fn replace(&self, active: Vec<ActiveListener>) {
+        let mut removed = Vec::clone(&self.removed.load());
+        removed.retain(|listener| listener.access_list.strong_count() > 0);
+        for former in self.load().iter() {
+            if !active.iter().any(|listener| listener.settings.name == former.settings.name) {
+                removed.insert(0, RemovedListener::of(former));
+            }
+        }
+        self.removed.store(Arc::new(removed));
+        self.active.store(Arc::new(active));
+        self.announce_change();
+    }
+
+    /// Call this when a listener has loaded a changed file.
+    pub(crate) fn announce_change(&self) {
+        self.changes.send_replace(());
+    }
+
+    /// Signals each reload, and each changed file that a listener has loaded.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// The address lists of each listener that may have clients, by its name. Accepting listeners
+    /// come first. A renamed listener is there under both names, with the same lists.
+    pub(crate) fn access_lists(&self) -> Vec<(String, Arc<AccessList>)> {
+        let mut lists = Vec::new();
+        for listener in self.load().iter() {
+            lists.push((listener.settings.name.clone(), Arc::clone(&listener.access_list)));
+        }
+        for listener in self.removed.load().iter() {
+            lists.extend(listener.access_list.upgrade().map(|list| (listener.name.clone(), list)));
+        }
+        lists
+    }
+
+    /// The listeners whose `allow_file` exempts some of these addresses from bans.
+    pub(crate) fn exempting(&self, network: Network) -> Vec<String> {
+        let mut seen = HashSet::new();
+        let mut lists = self.access_lists();
+        lists.retain(|(_, list)| list.exempts_any_of(network) && seen.insert(Arc::as_ptr(list)));
+        lists.into_iter().map(|(name, _)| name).collect()
+    }
+}
+
+impl RemovedListener {
+    fn of(listener: &ActiveListener) -> Self {
+        Self {
+            name: listener.settings.name.clone(),
+            access_list: Arc::downgrade(&listener.access_list),
+        }
+    }
+}

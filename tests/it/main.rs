@@ -32,6 +32,7 @@ mod keep_alive;
 mod legacy_pool;
 mod limits;
 mod live;
+mod lockout;
 mod log_targets;
 mod manual_broker;
 mod name_server;

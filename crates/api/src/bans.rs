@@ -34,6 +34,9 @@ pub struct BanView {
     pub left_s: Option<u64>,
     /// Reason of the ban.
     pub reason: String,
+    /// The listeners of this instance whose `allow_file` exempts some of the addresses.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub exempt_on: Vec<String>,
 }
 
 /// The result of a request to ban or unban addresses.
@@ -61,6 +64,9 @@ pub struct BannedView {
     /// The same for each member. Earlier releases close theirs without an answer.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub members: Vec<MemberCountView>,
+    /// What the operator should know about the ban.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub warnings: Vec<String>,
 }
 
 /// An operator's request to ban or unban addresses.

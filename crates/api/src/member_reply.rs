@@ -25,6 +25,16 @@ pub struct CountReply {
     pub connections: u64,
 }
 
+/// To `CountBanned`. It is also a valid [`CountReply`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BanCountReply {
+    /// How many connections the ban would close.
+    pub connections: usize,
+    /// The listeners whose `allow_file` exempts some of the addresses. Earlier releases name none.
+    pub exempt_on: Vec<String>,
+}
+
 /// To `Clients`: the part of [`super::clients::ClientsView`] that is merged. Earlier releases send neither `refused` nor `busiest`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]

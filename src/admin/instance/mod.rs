@@ -30,6 +30,7 @@ use tidegate_api::clients::ClientsView;
 use tidegate_api::closing::{ClosingMemberView, ClosingView};
 use tidegate_api::history::{HistoryQuery, HistoryView};
 use tidegate_api::listeners::ListenerView;
+use tidegate_api::member_reply::BanCountReply;
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::PendingResponses;
 use tidegate_api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
@@ -295,7 +296,7 @@ impl AdminBackend for InstanceBackend {
     fn bans(&self) -> Vec<BanView> {
         let (view, wall_ms) = (self.tier.orders.now(), self.tier.orders.wall_ms());
         let bans = view.bans.iter();
-        bans.map(|ban| ban_view(ban, wall_ms)).collect()
+        bans.map(|ban| ban_view(ban, self.listeners.exempting(ban.network), wall_ms)).collect()
     }
 
     fn ban(&self, order: &BanOrder) -> Result<BanChange, BanError> {
@@ -390,8 +391,11 @@ impl WalkingBackend for InstanceBackend {
         self.metrics.encode()
     }
 
-    fn count_banned(&self, network: Network) -> usize {
-        self.closer.count_banned(network)
+    fn count_banned(&self, network: Network) -> BanCountReply {
+        BanCountReply {
+            connections: self.closer.count_banned(network),
+            exempt_on: self.listeners.exempting(network),
+        }
     }
 
     fn clients(&self, query: &ClientQuery) -> ClientsView {

@@ -279,7 +279,7 @@ pub(super) fn missing_views(attendance: &Attendance, now: std::time::Instant) ->
     views.collect()
 }
 
-pub(crate) fn ban_view(ban: &Ban, wall_ms: u64) -> BanView {
+pub(crate) fn ban_view(ban: &Ban, exempt_on: Vec<String>, wall_ms: u64) -> BanView {
     let until_ms = ban.word.until_ms;
     BanView {
         cidr: ban.network.to_string(),
@@ -288,6 +288,7 @@ pub(crate) fn ban_view(ban: &Ban, wall_ms: u64) -> BanView {
         age_s: wall_ms.saturating_sub(ban.word.stamp_ms) / 1000,
         left_s: until_ms.map(|until_ms| until_ms.saturating_sub(wall_ms) / 1000),
         reason: ban.word.reason.clone(),
+        exempt_on,
     }
 }
 

@@ -25,7 +25,7 @@ const showOrders = (drains, bans) => {
     ...bans.slice(0, BANS_SHOWN).map(
       ban => [
         ban.cidr,
-        make("strong", "", ban.automatic ? "automatic ban" : "ban"),
+        make("strong", "", (ban.automatic ? "automatic ban" : "ban") + (ban.exempt_on?.length ? ", but allow_file exempts" : "")),
         code(ban.cidr),
         by(ban),
         ends(ban.left_s),

@@ -25,6 +25,7 @@ use tidegate_api::clients::*;
 use tidegate_api::closing::*;
 use tidegate_api::history::*;
 use tidegate_api::listeners::ListenerView;
+use tidegate_api::member_reply::BanCountReply;
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::*;
 use tidegate_api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
@@ -240,6 +241,7 @@ impl AdminBackend for FakeBackend {
             age_s: 1,
             left_s: Some(599),
             reason: "a scan".into(),
+            exempt_on: vec!["mqtt".into()],
         }]
     }
 
@@ -379,8 +381,8 @@ impl WalkingBackend for FakeBackend {
         self.metrics.encode()
     }
 
-    fn count_banned(&self, _: tidegate_wire::network::Network) -> usize {
-        2
+    fn count_banned(&self, _: tidegate_wire::network::Network) -> BanCountReply {
+        BanCountReply { connections: 2, exempt_on: Vec::new() }
     }
 
     fn clients(&self, query: &ClientQuery) -> ClientsView {

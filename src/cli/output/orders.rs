@@ -39,11 +39,16 @@ pub(crate) fn bans_table(response: &BansView) -> String {
     if response.bans.is_empty() {
         return "no active bans\n".to_owned();
     }
+    let has_exemptions = response.bans.iter().any(|ban| !ban.exempt_on.is_empty());
     Columns::new(&response.bans, Width::Narrow)
         .column("ADDRESSES", |one| plain(&one.cidr))
         .column("SINCE", |one| span(one.age_s) + " ago")
         .column("ENDS", |one| ends(one.left_s))
         .column("BY", |one| plain(&one.by) + if one.automatic { " (by itself)" } else { "" })
+        .column_if(has_exemptions, "EXEMPT", |one| {
+            let is_exempt = !one.exempt_on.is_empty();
+            optional(is_exempt.then(|| format!("by allow_file of {}", listed(&one.exempt_on))))
+        })
         .column("REASON", |one| plain(&one.reason))
         .print()
 }
@@ -72,7 +77,10 @@ pub(crate) fn ban_lines(response: &BannedView) -> String {
         }
     };
     let closed = response.connections.map(|count| closed_lines(count, &response.members));
-    summary + &closed.unwrap_or_default() + &not_stored(response.not_stored.as_deref())
+    summary
+        + &closed.unwrap_or_default()
+        + &warning_lines(&response.warnings)
+        + &not_stored(response.not_stored.as_deref())
 }
 
 /// `tidegate drain` and `undrain`: the result in one line, and warnings.

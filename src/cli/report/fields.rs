@@ -72,7 +72,7 @@ fn content(parent: &str, key: &str) -> FieldContent {
         (_, "pool" | "pools" | "fallback" | "pools_without_endpoint" | "without_endpoint") => {
             Name(NameKind::Pool)
         }
-        (_, "listener") => Name(NameKind::Listener),
+        (_, "listener" | "exempt_on") => Name(NameKind::Listener),
         (_, "zone") => Name(NameKind::Zone),
         (_, "rule") => Name(NameKind::Rule),
         (_, "client_id" | "whom") => Name(NameKind::Client),

@@ -155,6 +155,7 @@ impl CertificateWatch {
                         (Some(FileUpdate::List(Some(addresses))), FileOwner::List(access_list, which)) => {
                             tracing::info!(whose, ranges = addresses.ranges(), "address list read");
                             access_list.replace_list(*which, addresses);
+                            active.announce_change();
                         }
                         (Some(FileUpdate::List(_)), _) => {
                             owner.set_mistakes(1);

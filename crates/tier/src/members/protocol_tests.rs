@@ -159,6 +159,20 @@ fn a_new_member_is_introduced_when_all_that_are_named_have_sent_their_records() 
 }
 
 #[test]
+fn a_new_member_asks_for_the_orders_before_the_records_that_introduce_it() {
+    let mut tier = TestTier::new(&["a", "b"]);
+    tier.orders[1].write(&[drain_order(endpoint(1), true)], tier.now.wall_ms).unwrap();
+    tier.push_count(1, 5);
+    tier.advance(DEAD_AFTER);
+    tier.add_instance("c", 3);
+    tier.instances[1].contact(addr(2), tier.now.at);
+    let heartbeat = tier.instances[1].take_messages().remove(0).message;
+    let receipt = Receipt { from: addr(1), clock_ahead_ms: 0, lacks_list: false };
+    tier.instances[2].receive(heartbeat, receipt, tier.now);
+    assert_eq!(tier.instances[2].take_messages()[0].message, Message::Query(MemberQuery::Orders));
+}
+
+#[test]
 fn members_that_start_together_do_not_introduce_each_other() {
     let tier = TestTier::new(&["a", "b"]);
     assert_eq!(tier.members_of(0), [alive("b", 0)]);

@@ -124,6 +124,11 @@ impl BannedAddresses {
         self.by_operators.store(Arc::new(by_operators));
     }
 
+    /// The addresses that operators have banned.
+    pub fn by_operators(&self) -> Arc<AddressSet> {
+        self.by_operators.load_full()
+    }
+
     /// Whether an address is banned.
     pub fn contains(&self, client: IpAddr) -> bool {
         self.all.load().contains(client)
@@ -204,7 +209,7 @@ impl AccessList {
     }
 
     /// Whether an operator has banned this address. Automatic bans do not count.
-    pub fn is_banned_by_operators(&self, client: IpAddr) -> bool {
+    pub(crate) fn is_banned_by_operators(&self, client: IpAddr) -> bool {
         self.banned.by_operators.load().contains(client)
     }
 
@@ -213,9 +218,10 @@ impl AccessList {
         self.lists.load().allow.touches(network)
     }
 
-    /// Whether an existing connection has to be closed because of a ban.
-    pub fn is_banned(&self, client: IpAddr) -> bool {
-        self.classify(client) == Err(CloseReason::Banned)
+    /// Whether a ban of the addresses in `bans` applies to a client of this listener. This decides
+    /// what a ban refuses, counts and closes.
+    pub fn is_hit_by(&self, bans: &AddressSet, client: IpAddr) -> bool {
+        bans.contains(client) && !self.lists.load().allow.contains(client)
     }
 
     /// Whether all addresses of this network are refused.
@@ -233,7 +239,7 @@ impl AccessList {
         if lists.deny.contains(client) {
             return Err(CloseReason::AddressDenied);
         }
-        if self.banned.contains(client) {
+        if self.is_hit_by(&self.banned.all.load(), client) {
             return Err(CloseReason::Banned);
         }
         Ok(AddressAccess::Limited)

@@ -268,11 +268,13 @@ impl MemberTable {
             return false;
         };
         let (addr, tag) = (entry.addr, entry.tag);
-        if entry.lacks_news(heartbeat.published_us, sent_us, now) {
-            self.outgoing.push(Outgoing::Query(addr, MemberQuery::Record(tag)));
-        }
+        // The orders come first: a new member accepts clients once it has the records, and needs
+        // the bans by then.
         if heartbeat.orders != orders {
             self.outgoing.push(Outgoing::Query(addr, MemberQuery::Orders));
+        }
+        if entry.lacks_news(heartbeat.published_us, sent_us, now) {
+            self.outgoing.push(Outgoing::Query(addr, MemberQuery::Record(tag)));
         }
         let is_receiving = |(tag, silence): &(MemberTag, SinceLastHeard)| {
             *tag == self.own_tag && silence.is_below(DOUBTED_AFTER)

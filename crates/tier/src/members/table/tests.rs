@@ -278,12 +278,12 @@ fn a_heartbeat_triggers_repair_of_what_either_side_is_missing() {
     assert_eq!(
         table.take_outgoing(),
         [
-            Outgoing::Query(addr(1), MemberQuery::Record(MemberTag::of("a"))),
             Outgoing::Query(addr(1), MemberQuery::Orders),
+            Outgoing::Query(addr(1), MemberQuery::Record(MemberTag::of("a"))),
             Outgoing::Heartbeat(addr(1)),
             Outgoing::Query(addr(1), MemberQuery::Record(MemberTag::of("b"))),
         ],
-        "news, orders, a heartbeat for a member that does not receive ours, and a member that is not known"
+        "orders, news, a heartbeat for a member that does not receive ours, and a member that is not known"
     );
     table.apply(update("a", 1, 10, 7), Itself, now, 0);
     table.apply(update("b", 1, 10, 7), Another, now, 0);

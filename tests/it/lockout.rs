@@ -1,0 +1,155 @@
+//! Throwing a connected device out, and keeping it out: by its address and by its certificate.
+
+use crate::cluster::Tier;
+use crate::running::free_port;
+use crate::support::certs::{Authority, Identity};
+use crate::support::client::{Client, Dialer};
+use crate::support::fake::FakeBroker;
+use crate::support::packet::{Connect, Version};
+use crate::support::wait;
+
+const LISTS: &str = "allow_file = 'allow'\ndeny_file = 'deny'";
+
+/// Instances that share their files, each with a listener named "devices".
+struct Site {
+    tier: Tier,
+    root: Authority,
+    /// Signs the devices, and is not in `client_ca`.
+    issuing: Authority,
+    _broker: FakeBroker,
+}
+
+impl Site {
+    /// `listeners`: the keys of each instance's listener.
+    async fn start(listeners: &[&str]) -> Self {
+        let broker = crate::bans::broker().await;
+        let tier = Tier::new(&format!("endpoints = ['{}']", broker.addr()));
+        let root = Authority::new();
+        let mut site =
+            Self { tier, issuing: root.intermediate("issuing", 1), root, _broker: broker };
+        let Identity { cert_pem, key_pem } = site.root.listener(&["localhost"]);
+        site.write("server", &(cert_pem + &key_pem));
+        site.write("ca", &site.root.cert_pem);
+        site.write("allow", "127.7.0.9\n");
+        site.write("deny", "192.0.2.1\n");
+        site.revoke(&[]);
+        for (index, keys) in listeners.iter().enumerate() {
+            site.tier.spawn(index, |text| {
+                let handover = format!("handover = '{index}.sock', handover_drain = '0s', workers");
+                *text = text.replace("workers", &handover);
+                *text = text.replace("protocol", &format!("name = 'devices'\n{keys}\nprotocol"));
+            });
+        }
+        for index in 0..listeners.len() {
+            site.tier.wait_members(index, listeners.len() as u64).await;
+            site.tier.wait_eligible(index, 1).await;
+        }
+        site
+    }
+
+    fn write(&self, name: &str, content: &str) {
+        let written = self.tier.folder().write("new", content);
+        std::fs::rename(&written, written.with_file_name(name)).unwrap();
+    }
+
+    fn revoke(&self, serials: &[u64]) {
+        self.write(
+            "crl",
+            &(self.root.revocation_list(&[]) + &self.issuing.revocation_list(serials)),
+        );
+    }
+
+    /// Runs a command that succeeds at the first instance, and returns its output.
+    async fn run(&self, command: &str) -> String {
+        let output = self.tier.output(0, &command.split(' ').collect::<Vec<_>>()).await;
+        assert!(output.status.success(), "{command}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Replaces a text in the file of the first instance.
+    fn edit(&self, from: &str, to: &str) {
+        let text = std::fs::read_to_string(self.tier.folder().path().join("lb-0.toml")).unwrap();
+        assert!(text.contains(from), "{from}");
+        self.write("lb-0.toml", &text.replace(from, to));
+    }
+
+    async fn rename_listener(&self) {
+        self.edit("'devices'", "'renamed'");
+        self.run("reload").await;
+    }
+
+    async fn remove_listener(&self) {
+        self.edit(&self.tier.mqtt(0).to_string(), &free_port().to_string());
+        self.rename_listener().await;
+    }
+
+    fn plain(&self, index: usize, source: &str) -> Dialer {
+        self.tier.dialer(index).from(source.parse().unwrap())
+    }
+}
+
+/// `None`: the client is refused.
+async fn login(dialer: &Dialer, client_id: &str) -> Option<Client> {
+    Client::connect(dialer, &Connect::new(Version::V311, client_id)).await.ok()
+}
+
+#[tokio::test]
+async fn a_ban_closes_what_it_counts_whatever_became_of_the_listener() {
+    for change in ["denies", "renamed", "removed"] {
+        let site = Site::start(&[LISTS]).await;
+        let mut banned = login(&site.plain(0, "127.7.0.1"), "banned").await.unwrap();
+        let mut exempt = login(&site.plain(0, "127.7.0.9"), "exempt").await.unwrap();
+        match change {
+            "renamed" => site.rename_listener().await,
+            "removed" => site.remove_listener().await,
+            _ => {
+                site.write("other", "127.7.0.1\n");
+                site.edit("'deny'", "'other'");
+                site.run("reload").await;
+            }
+        }
+        let output = site.run("ban 127.7.0.0/24").await;
+        assert!(output.contains("1 connection is being closed"), "{change}: {output}");
+        banned.closed().await.expect(change);
+        exempt.ping().await.expect(change);
+    }
+}
+
+#[tokio::test]
+async fn a_ban_names_the_allow_files_that_exempt_from_it_and_applies_once_they_do_not() {
+    let site = Site::start(&[LISTS, LISTS]).await;
+    let mut exempt = login(&site.plain(1, "127.7.0.9"), "exempt").await.unwrap();
+    assert!(!site.run("ban 127.7.0.8").await.contains("allow_file"));
+    let output = site.run("ban 127.7.0.9").await;
+    assert!(output.contains("listener devices on lb-0, lb-1 still serves"), "{output}");
+    assert_eq!(site.run("bans").await.matches("by allow_file of devices").count(), 1);
+    exempt.ping().await.unwrap();
+    site.write("allow", "");
+    wait::for_watched_file("its close", async || exempt.ping().await, Result::is_err).await.ok();
+}
+
+#[tokio::test]
+async fn a_ban_is_in_force_for_the_first_client_of_a_new_process() {
+    let mut site = Site::start(&[""]).await;
+    site.run("ban 127.7.0.0/24 --reason stolen").await;
+    let orders = site.tier.folder().path().join("lb-0.orders.json");
+    let is_stored = || std::fs::read_to_string(&orders).is_ok_and(|text| text.contains("stolen"));
+    wait::until("the ban is stored", is_stored).await;
+    site.tier.kill(0);
+    site.tier.spawn(0, |_| {});
+    // The port opens early, so these wait in the kernel's queue while the process joins its tier.
+    wait::until_async("an open port", async || site.tier.dialer(0).open().await.is_ok()).await;
+    let mut waiting = Vec::new();
+    for host in 1..=5 {
+        waiting.push(site.plain(0, &format!("127.7.0.{host}")).open().await.unwrap());
+    }
+    site.tier.wait_eligible(0, 1).await;
+    for host in 1..=5 {
+        let path = format!("/api/v1/clients/127.7.0.{host}");
+        let found = async || site.tier.json(0, &path).await;
+        let found =
+            wait::for_value("a refusal", found, |found| found["refused"][0].is_object()).await;
+        assert!(found["clients"][0].is_null(), "it was accepted, and closed later: {found}");
+    }
+    assert!(login(&site.plain(0, "127.8.0.1"), "other").await.is_some());
+}
