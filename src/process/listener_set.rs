@@ -91,7 +91,7 @@ pub(crate) fn prepare(
         if let Some(kept) = kept {
             is_free[kept] = false;
         }
-        let identity = identity(before, settings).unwrap_or_else(|error| {
+        let identity = identity(before, kept, settings).unwrap_or_else(|error| {
             errors.push(error);
             None
         });
@@ -147,9 +147,11 @@ fn bind(
     Ok(sockets.into_iter().map(Arc::new).collect())
 }
 
-/// The TLS identity. A listener that keeps its name keeps its session tickets.
+/// The TLS identity. A listener that keeps its name keeps its session tickets. `kept`: the index of
+/// the listener whose sockets it gets.
 fn identity(
     before: &[ActiveListener],
+    kept: Option<usize>,
     settings: &Settings,
 ) -> Result<Option<PreparedTls>, ListenerError> {
     let Some(tls) = &settings.tls else {
@@ -161,8 +163,11 @@ fn identity(
         Some(store) => store
             .prepare(tls, &files)
             .map(|prepared| PreparedTls::Renewed(Arc::clone(store), prepared)),
-        None => Store::load(&settings.name, tls, &files)
-            .map(|store| PreparedTls::Fresh(Arc::new(store))),
+        None => match kept.and_then(|kept| before[kept].store.as_ref()) {
+            Some(former) => former.renamed(&settings.name, tls, &files),
+            None => Store::load(&settings.name, tls, &files),
+        }
+        .map(|store| PreparedTls::Fresh(Arc::new(store))),
     };
     identity
         .map(Some)

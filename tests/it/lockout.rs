@@ -1,7 +1,7 @@
 //! Throwing a connected device out, and keeping it out: by its address and by its certificate.
 
 use crate::cluster::Tier;
-use crate::running::free_port;
+use crate::running::{RunningBinary, free_port};
 use crate::support::certs::{Authority, Identity};
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::FakeBroker;
@@ -9,6 +9,7 @@ use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 
 const LISTS: &str = "allow_file = 'allow'\ndeny_file = 'deny'";
+const MTLS: &str = "tls = { cert = 'server', key = 'server', client_ca = 'ca', crl = 'crl' }";
 
 /// Instances that share their files, each with a listener named "devices".
 struct Site {
@@ -83,6 +84,26 @@ impl Site {
         self.rename_listener().await;
     }
 
+    /// Starts another process with the file of the first instance.
+    async fn upgrade(&self) -> RunningBinary {
+        let folder = self.tier.folder().path();
+        let new = RunningBinary::start_with_log(&folder.join("lb-0.toml"), &folder.join("new.log"));
+        wait::until("the takeover", || self.tier.log(0).contains("new process took over")).await;
+        new
+    }
+
+    /// Waits until the first instance has a problem with this text, or has none.
+    async fn wait_problem(&self, text: &str, is_shown: bool) {
+        let problems = async || self.tier.json(0, "/api/v1/problems").await.to_string();
+        wait::for_watched_file(text, problems, |all| all.contains(text) == is_shown).await;
+    }
+
+    /// A device with this serial number, which sends its issuing CA.
+    fn device(&self, index: usize, serial: u64) -> Dialer {
+        let identity = self.issuing.numbered_client("device", serial);
+        Dialer::tls(self.tier.mqtt(index), "localhost", self.root.client_config_with(&identity))
+    }
+
     fn plain(&self, index: usize, source: &str) -> Dialer {
         self.tier.dialer(index).from(source.parse().unwrap())
     }
@@ -152,4 +173,20 @@ async fn a_ban_is_in_force_for_the_first_client_of_a_new_process() {
         assert!(found["clients"][0].is_null(), "it was accepted, and closed later: {found}");
     }
     assert!(login(&site.plain(0, "127.8.0.1"), "other").await.is_some());
+}
+
+#[tokio::test]
+async fn a_lost_revocation_list_stays_in_force_and_is_still_a_problem_after_an_upgrade() {
+    let site = Site::start(&[MTLS]).await;
+    site.revoke(&[7]);
+    site.run("reload").await;
+    site.write("crl", &site.root.revocation_list(&[]));
+    site.wait_problem("certificate files of listener devices cannot be used", true).await;
+    site.edit("'devices'", "'renamed'");
+    assert!(!site.tier.output(0, &["reload"]).await.status.success());
+    assert!(login(&site.device(0, 7), "stolen").await.is_none());
+    site.write("ca", &format!("{}{}", site.root.cert_pem, site.issuing.cert_pem));
+    let _new = site.upgrade().await;
+    site.wait_problem("has no revocation list of CN=issuing", true).await;
+    assert!(login(&site.device(0, 8), "good").await.is_some());
 }

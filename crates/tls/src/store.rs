@@ -73,13 +73,27 @@ impl Store {
         settings: &ServerSettings,
         files: &TlsFiles<'_>,
     ) -> Result<Self, CertificateError> {
-        let PreparedIdentity { identity, digests } = read(name, settings, files, None)?;
-        Ok(Self {
+        read(name, settings, files, None).map(|prepared| Self::new(name, prepared))
+    }
+
+    /// Reads the files for this listener under a new name, under which no CA loses its list either.
+    pub fn renamed(
+        &self,
+        name: &str,
+        settings: &ServerSettings,
+        files: &TlsFiles<'_>,
+    ) -> Result<Self, CertificateError> {
+        let before = self.current.load();
+        read(name, settings, files, Some(&before)).map(|prepared| Self::new(name, prepared))
+    }
+
+    fn new(name: &str, PreparedIdentity { identity, digests }: PreparedIdentity) -> Self {
+        Self {
             name: name.to_owned(),
             current: ArcSwap::from_pointee(identity),
             digests: Mutex::new(digests),
             mistake_count: AtomicUsize::new(0),
-        })
+        }
     }
 
     /// The listener's name.
@@ -182,6 +196,12 @@ impl Store {
             Some((which, !(begin..=end).contains(&now), validity::finding((begin, end), now)?))
         });
         findings.collect()
+    }
+
+    /// The CAs that have no revocation list while others have one: their names, for each file of CAs.
+    pub fn cas_without_list(&self) -> Vec<String> {
+        let trusts = &self.current.load().clients.trusts;
+        trusts.iter().filter_map(|(_, trust)| trust.cas_without_list.clone()).collect()
     }
 
     /// Errors in changed files, which are not used.

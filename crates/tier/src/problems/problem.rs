@@ -131,6 +131,8 @@ pub enum ProblemCause {
     CertificateExpires,
     /// Changed certificates or address lists cannot be used.
     FilesRefused,
+    /// A client CA has no revocation list, while others have one.
+    CrlMissing,
     /// Brokers do not allow the routing probe.
     RoutingProbeRefused,
     /// The brokers' API does not let tidegate ask about evacuations.
@@ -217,6 +219,7 @@ impl Problem {
             C::CertificateInvalid
             | C::CertificateExpires
             | C::FilesRefused
+            | C::CrlMissing
             | C::ClientsUnserved
             | C::ClientsRefused => ProblemSection::Listeners,
             C::OrdersUnsaved | C::JobPaused => ProblemSection::Orders,

@@ -38,6 +38,8 @@ const A_CRL: ExpectedContent = ExpectedContent {
 pub(crate) struct Crl {
     pub(crate) path: PathBuf,
     pub(crate) issuer: X509Name,
+    /// The issuer as messages name it.
+    pub(crate) issuer_name: String,
     /// The key that signed the list belongs to a CA of another name. The list then applies to everything that this key has signed.
     pub(crate) is_misnamed: bool,
     /// The list encodes the issuer's name in other bytes than the CA's certificate.
@@ -101,10 +103,7 @@ impl Crl {
         if is_known {
             return Ok(true);
         }
-        let has_signed = |list: &[u8]| {
-            SignedData::read(list).is_some_and(|signed| signed.is_by(&issuer.key, algorithms))
-        };
-        if self.signer.is(&issuer.key, has_signed) {
+        if self.is_signed_by(&issuer.key, algorithms) {
             return Ok(true);
         }
         // Another handshake may have found the signer in the meantime.
@@ -118,8 +117,26 @@ impl Crl {
         Ok(false)
     }
 
+    fn is_signed_by(&self, key: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> bool {
+        self.signer.is(key, |list| {
+            SignedData::read(list).is_some_and(|signed| signed.is_by(key, algorithms))
+        })
+    }
+
+    /// Whether one CA has issued both lists. The signature decides if the key of either is known.
+    /// Until a client has sent that key, names and key identifiers have to do.
+    pub(crate) fn is_by_ca_of(&self, other: &Self, algorithms: &WebPkiSupportedAlgorithms) -> bool {
+        match (self.signer.get(), other.signer.get()) {
+            (Some(key), Some(other_key)) => key == other_key,
+            _ if self.issuer.canonical != other.issuer.canonical => false,
+            (Some(key), None) => other.is_signed_by(key, algorithms),
+            (None, Some(key)) => self.is_signed_by(key, algorithms),
+            (None, None) => self.may_be_by(other.key_id.as_deref()),
+        }
+    }
+
     /// Whether the list names this key as its signer.
-    fn names_signer(&self, key_id: Option<&[u8]>) -> bool {
+    pub(crate) fn names_signer(&self, key_id: Option<&[u8]>) -> bool {
         self.key_id.is_some() && self.key_id.as_deref() == key_id
     }
 
@@ -187,9 +204,11 @@ fn list(
     let revoked = parsed.iter_revoked_certificates();
     let mut serials: Vec<_> = revoked.map(|one| number(one.raw_serial()).into()).collect();
     serials.sort_unstable();
+    let name = parsed.issuer().to_string().escape_debug().to_string();
     let mut list = Crl {
         path: file.path.to_owned(),
         issuer: X509Name::new(contents(parsed.issuer().as_raw())),
+        issuer_name: name.clone(),
         is_misnamed: false,
         is_reencoded: false,
         signer: ListSigner::unknown(Vec::new()),
@@ -199,7 +218,6 @@ fn list(
         expires_at: parsed.next_update().map(|time| time.timestamp()),
         serials,
     };
-    let name = parsed.issuer().to_string().escape_debug().to_string();
     list.signer = match signer(&list, &der, &name, line, context, file)? {
         Some(signer) => {
             list.is_misnamed = signer.subject != list.issuer.canonical;

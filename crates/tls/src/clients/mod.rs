@@ -2,10 +2,11 @@
 
 use super::files::TlsFiles;
 use super::files::facts::CertificateFacts;
-use super::files::report::{FileReport, TlsReport};
+use super::files::report::TlsReport;
 use super::policy::TlsPolicy;
 use super::settings::{ClientAuth, ServerSettings};
 use authorities::CaFile;
+use coverage::ListCoverage;
 use crl::CrlContext;
 use revocation::Revocation;
 use std::path::Path;
@@ -17,6 +18,7 @@ pub(super) struct ClientVerification {
     /// The first is for server names without CAs of their own. The others are identified by the file of their CAs.
     pub(super) trusts: Vec<(Option<Box<Path>>, ClientTrust)>,
     pub(super) revocation: Revocation,
+    coverage: ListCoverage,
 }
 
 /// The verification that is in use while files are read again.
@@ -62,7 +64,8 @@ impl ClientVerification {
         };
         // Read all of them, so that every mistake is reported.
         let authorities: Vec<_> = names.iter().copied().zip(&ca_files).map(read).collect();
-        let revocation = revocation(settings, &authorities, files, policy, former, report)?;
+        let (revocation, coverage) =
+            revocation(settings, &authorities, files, policy, former, report)?;
         let authorities = authorities.into_iter().collect::<Option<Vec<_>>>()?;
         let trusts = ca_files.iter().zip(authorities).map(|(ca, authorities)| {
             let Some(ca) = ca else {
@@ -74,13 +77,18 @@ impl ClientVerification {
         });
         let trusts: Vec<_> = trusts.collect();
         let names = names.into_iter().map(|own| own.map(Into::into));
-        Some(Self { trusts: names.zip(trusts).collect(), revocation })
+        Some(Self { trusts: names.zip(trusts).collect(), revocation, coverage })
     }
 
     fn trust(&self, own: Option<&Path>) -> Option<&ClientTrust> {
         let mut trusts = self.trusts.iter();
         let found = trusts.find(|(ca, _)| ca.as_deref() == own);
         found.map(|(_, trust)| trust)
+    }
+
+    /// The CAs for all server names.
+    fn all_authorities(&self) -> Vec<&CertificateFacts> {
+        self.trusts.iter().flat_map(|(_, trust)| trust.authorities.iter()).collect()
     }
 
     pub(super) fn authorities(&self) -> usize {
@@ -118,10 +126,10 @@ fn revocation(
     policy: &TlsPolicy,
     former: Option<FormerVerification<'_>>,
     report: &mut TlsReport,
-) -> Option<Revocation> {
+) -> Option<(Revocation, ListCoverage)> {
     let clients = &settings.clients;
     if clients.auth == ClientAuth::Off {
-        return Some(Revocation::default());
+        return Some(Default::default());
     }
     let known = authorities.iter().flatten();
     let context = CrlContext {
@@ -132,35 +140,15 @@ fn revocation(
     let last_good = former.and_then(FormerVerification::last_good);
     let last_good = last_good.map(|last_good| &last_good.revocation);
     let mut read = Revocation::read(&context, last_good, files, report)?;
-    let Some(former) = former else {
-        return Some(read);
-    };
-    let mut is_complete = true;
-    for facts in context.authorities {
-        let key = &facts.public_key;
-        if read.signed_by(key).next().is_some() {
-            continue;
-        }
-        // If the configuration names other files, the list was removed on purpose.
-        let mut lists = former.clients.revocation.signed_by(key);
-        let Some(lost) = lists.find(|list| clients.crl.contains(&list.path)) else {
-            continue;
-        };
-        // A file that now has another CA's list instead is as wrong as an empty one.
-        is_complete = false;
-        read.keep(&former.clients.revocation, key);
-        let mut file = FileReport { key: "crl".to_owned(), path: &lost.path, report };
-        let message = format_args!(
-            "the list of {} is missing in this file, so the certificates that it revokes would be accepted again; put it back, or rename \
-             the file in crl to confirm the removal",
-            facts.name
-        );
-        file.mistake::<()>(None, message);
-    }
-    (is_complete || former.keeps_last_good).then_some(read)
+    let no_coverage = ListCoverage::default();
+    let coverage = former.map_or(&no_coverage, |former| &former.clients.coverage);
+    let former_cas = former.map(|former| former.clients.all_authorities()).unwrap_or_default();
+    let coverage = coverage.follow(&former_cas, &mut read, &context, report);
+    (!coverage.has_lost_list || last_good.is_some()).then_some((read, coverage))
 }
 
 pub(super) mod authorities;
+mod coverage;
 pub(super) mod crl;
 pub(super) mod list_signer;
 mod name_constraints;

@@ -81,9 +81,19 @@ impl Revocation {
         }
     }
 
-    /// Keeps the lists that this key has signed.
-    pub(crate) fn keep(&mut self, before: &Self, key: &[u8]) {
-        self.0.extend(before.signed_by(key).cloned());
+    pub(crate) fn lists(&self) -> &[Arc<Crl>] {
+        &self.0
+    }
+
+    /// Keeps a former list in force.
+    pub(crate) fn keep(&mut self, former: &Arc<Crl>) {
+        if former.signer.get().is_some() {
+            // A successor with a damaged signature would refuse all clients of the CA.
+            let key_id = former.key_id.as_deref();
+            self.0.retain(|list| list.signer.get().is_some() || !list.names_signer(key_id));
+        }
+        self.0.push(Arc::clone(former));
+        self.0.sort_by_key(|list| list.issued_at);
     }
 
     /// Whether the CA with this key has revoked this serial number.

@@ -14,7 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 impl Ca {
     /// A client certificate that names a distribution point.
-    fn client(&self, serial: u64) -> CertificateDer<'static> {
+    pub(super) fn client(&self, serial: u64) -> CertificateDer<'static> {
         let mut params = params("device");
         params.serial_number = Some(serial.into());
         params.crl_distribution_points =
@@ -25,32 +25,32 @@ impl Ca {
     }
 
     /// Followed by the certificate of this CA, as clients of an intermediate send it.
-    fn chain(&self, serial: u64) -> [CertificateDer<'static>; 2] {
+    pub(super) fn chain(&self, serial: u64) -> [CertificateDer<'static>; 2] {
         [self.client(serial), self.certificate.der().clone()]
     }
 
     /// A list without an authority key identifier, as OpenSSL writes them.
-    fn list_without_key_id(&self, year: i32, serials: &[u64]) -> String {
+    pub(super) fn list_without_key_id(&self, year: i32, serials: &[u64]) -> String {
         let list = der_of(&self.list_with(year, serials, &CrlOptions::default()));
         pem("X509 CRL", &without_extensions(&list, self.issuer.key()))
     }
 }
 
-fn der_of(list: &str) -> Vec<u8> {
+pub(super) fn der_of(list: &str) -> Vec<u8> {
     CertificateRevocationListDer::from_pem_slice(list.as_bytes()).unwrap().to_vec()
 }
 
 /// A listener that requests client certificates.
 pub(super) struct Fixture {
-    folder: MemoryFolder,
-    settings: ServerSettings,
+    pub(super) folder: MemoryFolder,
+    pub(super) settings: ServerSettings,
     pub(super) clients: Option<ClientVerification>,
     pub(super) report: TlsReport,
 }
 
 impl Fixture {
     /// With these lists, each in a file that is named by its number.
-    fn new(bundle: &[&Ca], lists: &[String]) -> Self {
+    pub(super) fn new(bundle: &[&Ca], lists: &[String]) -> Self {
         let mut folder = MemoryFolder::default();
         folder.write("ca.crt", &bundle.iter().map(|ca| ca.pem()).collect::<String>());
         let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
@@ -73,7 +73,7 @@ impl Fixture {
     }
 
     /// As after a change of files.
-    fn read(&mut self) {
+    pub(super) fn read(&mut self) {
         let now = UNIX_EPOCH + Duration::from_secs(IN_2027);
         self.report = TlsReport::at(now);
         let policy = TlsPolicy::new(&self.settings);
@@ -98,7 +98,7 @@ impl Fixture {
         self.verify(std::slice::from_ref(client)).is_ok()
     }
 
-    fn mistakes(&self) -> Vec<String> {
+    pub(super) fn mistakes(&self) -> Vec<String> {
         let mistakes = self.report.mistakes.iter();
         mistakes.map(|found| format!("{}: {found}", found.key)).collect()
     }
@@ -157,7 +157,7 @@ fn a_renewed_ca_of_the_same_name_has_lists_of_its_own() {
     for lists in [vec![old.list(&[7])], vec![new.list(&[8])], vec![old.list(&[7]), new.list(&[8])]]
     {
         let fixture = Fixture::new(&[&old, &new], &lists);
-        assert_eq!(fixture.warnings(), "", "none takes the place of another");
+        assert_eq!(fixture.report.warnings.len(), 2 - lists.len(), "only of a CA without a list");
         assert!(fixture.accepts(&old.client(8)) && fixture.accepts(&new.client(7)));
         let revoked = [old.client(7), new.client(8)].map(|client| !fixture.accepts(&client));
         let count = revoked.into_iter().filter(|revoked| *revoked).count();

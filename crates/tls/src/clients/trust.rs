@@ -1,6 +1,7 @@
 //! Which client certificates a listener accepts.
 
 use super::authorities::{CaFile, with_issuers};
+use super::coverage::report_cas_without_list;
 use super::path::{self, ListedCertificate};
 use super::revocation::{Revocation, RevocationRules};
 use super::verifier::ClientVerifier;
@@ -22,6 +23,8 @@ pub(crate) struct ClientTrust {
     /// Its CAs as they were read; none if no certificate is requested.
     pub(crate) authorities: Arc<[CertificateFacts]>,
     pub(crate) expiry: SessionExpiry,
+    /// The names of its CAs that have no revocation list, while others have one.
+    pub(crate) cas_without_list: Option<String>,
 }
 
 /// When a session is no longer enough and the client is verified again, in seconds since the epoch.
@@ -48,6 +51,7 @@ impl ClientTrust {
             fingerprint: Fingerprint::of_listener(listener),
             authorities: Arc::default(),
             expiry: SessionExpiry::default(),
+            cas_without_list: None,
         }
     }
 
@@ -85,6 +89,7 @@ impl ClientTrust {
                 revocation,
             ),
             expiry,
+            cas_without_list: report_cas_without_list(&trusted, revocation, &mut ca.report(report)),
             verifier: Arc::new(verifier),
             authorities,
         }
