@@ -70,6 +70,7 @@ impl Assembly {
     pub(crate) fn cluster_link(&self, orders: Orders) -> ClusterLink {
         ClusterLink {
             pools: self.pools.clone(),
+            listeners: Arc::clone(&self.listeners),
             abuse_tracker: Arc::clone(&self.abuse_tracker),
             wills: Arc::clone(&self.wills),
             orders,
@@ -143,6 +144,7 @@ impl Assembly {
             connection_limit: Arc::clone(&self.connection_limit),
             history: Arc::clone(&self.history),
             facts: Mutex::default(),
+            guard_differences: Mutex::default(),
         }
     }
 

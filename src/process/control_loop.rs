@@ -115,6 +115,7 @@ impl ChangeLoop {
                 }
                 renewals = reloader.certificates.changed(&listeners.active, &reloader.pools, &admin.handle) => {
                     certificates::apply(renewals);
+                    listeners.active.announce_change();
                     continue;
                 }
                 Some(request) = requests.recv() => Some(request),

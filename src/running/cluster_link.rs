@@ -2,6 +2,7 @@
 //! advisory. A connection waits 20 ms at most for its news, and 200 ms for a member that holds its will.
 
 use super::client_id_conflicts;
+use super::listeners::ActiveListeners;
 use super::orders::cluster_updates;
 use super::pool_set::PoolSet;
 use super::pools::{RunningPool, SharedResolver};
@@ -27,6 +28,7 @@ use tidegate_tier::members::own_record::PoolReport;
 #[derive(Clone)]
 pub(crate) struct ClusterLink {
     pub(crate) pools: PoolSet,
+    pub(crate) listeners: ActiveListeners,
     pub(crate) abuse_tracker: Arc<AbuseTracker>,
     pub(crate) wills: Arc<Wills>,
     pub(crate) orders: Orders,
@@ -44,7 +46,7 @@ impl ClusterLink {
         socket: Option<UdpSocket>,
         tasks: &Tasks,
     ) -> Result<Cluster, ClusterError> {
-        let Self { pools, abuse_tracker, wills, orders, resolver, network } = self;
+        let Self { pools, abuse_tracker, wills, orders, resolver, network, .. } = self;
         let serving = Arc::clone(wills);
         orders.book().set_member(name);
         let own = OwnInfo {
@@ -61,7 +63,7 @@ impl ClusterLink {
             own,
             seed_resolver(Arc::clone(resolver)),
             PoolSide {
-                facts: fact_source(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
+                facts: fact_source(self.clone()),
                 counts: count_sink(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
                 urgent: Arc::new(move |inquiry| serving.serve(inquiry)),
                 published: published_addresses(pools.clone()),
@@ -73,8 +75,24 @@ impl ClusterLink {
         tasks.spawn(log_problems(cluster.clone()));
         tasks.spawn(Arc::clone(pools.jobs()).connect(cluster.clone()));
         tasks.spawn(Arc::clone(pools.name()).connect(cluster.clone()));
-        tasks.spawn(publish_violations(Arc::clone(abuse_tracker), cluster.clone()));
+        tasks.spawn(self.publish_violations_and_guards(cluster.clone()));
         Ok(cluster)
+    }
+
+    /// Sends changed violations and guards to the other members, once per push.
+    fn publish_violations_and_guards(&self, cluster: Cluster) -> impl Future<Output = ()> + use<> {
+        let abuse_tracker = Arc::clone(&self.abuse_tracker);
+        let mut guards = self.listeners.changes();
+        async move {
+            loop {
+                tokio::select! {
+                    biased;
+                    () = abuse_tracker.reports_changed() => {}
+                    Ok(()) = guards.changed() => {}
+                }
+                cluster.notify_change().await;
+            }
+        }
     }
 }
 
@@ -95,7 +113,8 @@ fn published_addresses(pools: PoolSet) -> PublishedAddresses {
     Arc::new(move || pools.name().own().map(|report| report.addresses).unwrap_or_default())
 }
 
-fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Wills>) -> FactSource {
+fn fact_source(link: ClusterLink) -> FactSource {
+    let ClusterLink { pools, listeners, abuse_tracker, wills, .. } = link;
     let report = |running: &RunningPool| PoolReport {
         pool: running.pool.name().to_owned(),
         fingerprint: running.fingerprint,
@@ -103,6 +122,7 @@ fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Will
         facts: running.pool.facts(),
         jobs: None,
         name: None,
+        guards: None,
     };
     // That record stays. A member that missed its withdrawal would go on using the old filter.
     let has_holds_record = AtomicBool::new(false);
@@ -116,11 +136,12 @@ fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Will
             // Only automatic bans need this.
             report.facts.source_usage.has_clients &= bans;
         }
-        // Violations, jobs, holds and the name belong to no pool, so one report is enough.
+        // Violations, jobs, holds, guards and the name belong to no pool, so one report is enough.
         if let Some(first) = reports.first_mut() {
             first.facts.source_usage.violations = abuse_tracker.reports();
             first.jobs = Some(pools.jobs().own());
             first.name = pools.name().own();
+            first.guards = listeners.guards();
             if keys.is_large() | has_holds_record.fetch_or(keys.is_large(), Relaxed) {
                 reports.push(PoolReport::of_holds(keys));
             } else {
@@ -212,14 +233,6 @@ pub(crate) fn connect(running: &RunningPool, tier: &Tier) {
     tasks.spawn(client_id_conflicts::report(pool(), tier.clone()));
     if let Some(cluster) = tier.cluster() {
         tasks.spawn(publish_changes(pool(), cluster.clone()));
-    }
-}
-
-/// Sends changed violations to the other members, once per push.
-async fn publish_violations(abuse_tracker: Arc<AbuseTracker>, cluster: Cluster) {
-    loop {
-        abuse_tracker.reports_changed().await;
-        cluster.notify_change().await;
     }
 }
 

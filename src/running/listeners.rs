@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use tidegate_relay::listener::{AccessList, Settings};
+use tidegate_tier::members::guards::{GuardDigest, ListenerGuards};
 use tidegate_tls::Store;
 use tidegate_wire::network::Network;
 use tokio::sync::watch;
@@ -16,6 +17,16 @@ pub(crate) struct ActiveListener {
     pub(crate) addr: SocketAddr,
     pub(crate) store: Option<Arc<Store>>,
     pub(crate) access_list: Arc<AccessList>,
+}
+
+impl ActiveListener {
+    fn guards(&self) -> ListenerGuards {
+        ListenerGuards {
+            certificates: self.store.as_ref().and_then(|store| store.client_digest()),
+            has_allow_file: self.settings.lists.allow.is_some(),
+            has_deny_file: self.settings.lists.deny.is_some(),
+        }
+    }
 }
 
 /// A listener that a reload has removed or renamed. Its clients stay connected, and keep its parts
@@ -32,7 +43,7 @@ pub(crate) struct ListenerTable {
     active: ArcSwap<Vec<ActiveListener>>,
     /// The latest comes first.
     removed: ArcSwap<Vec<RemovedListener>>,
-    changes: watch::Sender<()>,
+    guards: watch::Sender<Option<GuardDigest>>,
 }
 
 pub(crate) type ActiveListeners = Arc<ListenerTable>;
@@ -63,12 +74,20 @@ impl ListenerTable {
 
     /// Call this when a listener has loaded a changed file.
     pub(crate) fn announce_change(&self) {
-        self.changes.send_replace(());
+        let active = self.load();
+        let guards =
+            active.iter().map(|listener| (listener.settings.bind.port(), listener.guards()));
+        self.guards.send_replace(Some(GuardDigest::of(guards)));
+    }
+
+    /// What decides who gets in. `None`: the listeners have not started yet.
+    pub(crate) fn guards(&self) -> Option<GuardDigest> {
+        *self.guards.borrow()
     }
 
     /// Signals each reload, and each changed file that a listener has loaded.
-    pub(crate) fn changes(&self) -> watch::Receiver<()> {
-        self.changes.subscribe()
+    pub(crate) fn changes(&self) -> watch::Receiver<Option<GuardDigest>> {
+        self.guards.subscribe()
     }
 
     /// The address lists of each listener that may have clients, by its name. Accepting listeners

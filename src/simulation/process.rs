@@ -180,7 +180,7 @@ pub(super) struct Process {
     pub(super) worker: Arc<Worker>,
     api: AdminApi,
     pub(super) lifecycle: Lifecycle,
-    upgrader: Upgrader,
+    pub(super) upgrader: Upgrader,
     cluster_tasks: Tasks,
     /// The address that it releases when it ends.
     bound: Mutex<Option<SocketAddr>>,

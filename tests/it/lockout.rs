@@ -190,3 +190,27 @@ async fn a_lost_revocation_list_stays_in_force_and_is_still_a_problem_after_an_u
     site.wait_problem("has no revocation list of CN=issuing", true).await;
     assert!(login(&site.device(0, 8), "good").await.is_some());
 }
+
+#[tokio::test]
+async fn members_shows_an_instance_that_lets_other_clients_in() {
+    let site = Site::start(&[MTLS, MTLS]).await;
+    let wait_differs = async |what: &str, differs: bool| {
+        let members = async || site.tier.json(1, "/api/v1/members").await["members"].take();
+        let key = "listeners_fingerprint";
+        wait::for_watched_file(what, members, |all| (all[0][key] != all[1][key]) == differs).await;
+    };
+    site.write("own.crl", &site.issuing.revocation_list(&[]));
+    for (from, to, differs) in [
+        ("protocol", "deny_file = 'deny'\nprotocol", true),
+        ("deny_file = 'deny'", "", false),
+        (", client_ca = 'ca', crl = 'crl' }", "} #", true),
+        ("} #", ", client_ca = 'ca', crl = 'own.crl' }", false),
+    ] {
+        site.edit(from, to);
+        site.run("reload").await;
+        wait_differs(to, differs).await;
+    }
+    site.write("own.crl", &site.issuing.revocation_list(&[7]));
+    wait_differs("a list on one host", true).await;
+    assert!(site.run("members").await.contains("LISTENERS"));
+}

@@ -204,6 +204,12 @@ impl Store {
         trusts.iter().filter_map(|(_, trust)| trust.cas_without_list.clone()).collect()
     }
 
+    /// A digest that is equal wherever the same client certificates are accepted. `None`: no
+    /// certificates are requested.
+    pub fn client_digest(&self) -> Option<u64> {
+        self.current.load().clients.digest
+    }
+
     /// Errors in changed files, which are not used.
     pub fn mistake_count(&self) -> usize {
         self.mistake_count.load(Relaxed)

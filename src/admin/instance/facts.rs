@@ -128,6 +128,11 @@ impl InstanceBackend {
             clock_skew_ms: view.clock_skew_ms,
             ..TierCondition::default()
         };
+        if let Some(own) = self.listeners.guards() {
+            let serving = in_state(MemberState::Alive).chain(in_state(MemberState::Indirect));
+            let others = serving.filter_map(|member| Some((&*member.id, member.guards()?)));
+            condition.other_guards = self.guard_differences.lock().review(own, others, now());
+        }
         for vacancy in attendance.forgotten(&view) {
             condition.lost.push((vacancy.name.to_string(), seconds_since(vacancy.since)));
             condition.removed.push(vacancy.name.to_string());

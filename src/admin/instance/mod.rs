@@ -47,6 +47,7 @@ use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::members::guards::{GuardDifferences, GuardDigest};
 use tidegate_tier::members::view::{ClusterView, MemberState};
 use tidegate_tier::orders::resolve::{HostDecision, OrderRequest};
 use tidegate_tier::orders::{EndpointOrder, EndpointOverride};
@@ -78,6 +79,7 @@ pub(crate) struct InstanceBackend {
     pub(crate) history: Arc<MetricHistory>,
     /// The facts that were collected last.
     pub(crate) facts: Mutex<Option<(Instant, MemberFacts)>>,
+    pub(crate) guard_differences: Mutex<GuardDifferences>,
 }
 
 impl InstanceBackend {
@@ -188,6 +190,8 @@ impl AdminBackend for InstanceBackend {
         let view = self.view();
         let pools = self.pools.now();
         let reports = pools.counted().flat_map(|running| running.pool.report());
+        let guards = self.listeners.guards();
+        let listeners = pools.counted().map(|running| running.listeners);
         let own = MemberView {
             id: self.name.clone(),
             address: self.tier.cluster().map(Cluster::addr),
@@ -197,7 +201,7 @@ impl AdminBackend for InstanceBackend {
             version: VERSION.to_owned(),
             commit: release::commit().to_owned(),
             config_fingerprint: self.active_config.borrow().fingerprint.clone(),
-            listeners_fingerprint: combine(pools.counted().map(|running| running.listeners)),
+            listeners_fingerprint: combine(listeners.chain(guards.map(GuardDigest::fingerprint))),
             connections: reports.map(|report| u64::from(report.traffic.own)).sum(),
             is_self: true,
             ..MemberView::default()
@@ -205,8 +209,11 @@ impl AdminBackend for InstanceBackend {
         let now = Instant::now().into_std();
         let attendance = self.tier.cluster().map(Cluster::attendance).unwrap_or_default();
         let others = view.iter().flat_map(|view| &view.members);
-        let others =
-            others.map(|member| compared_with(&own, member_view(member, &attendance, now)));
+        let others = others.map(|member| {
+            let has_other_guards =
+                guards.zip(member.guards()).is_some_and(|(own, other)| own.differs(other));
+            compared_with(&own, member_view(member, &attendance, now), has_other_guards)
+        });
         let mut members: Vec<_> = others.collect();
         let forgotten = view.iter().flat_map(|view| attendance.forgotten(view));
         members.extend(forgotten.map(|vacancy| vacancy_view(vacancy, now)));

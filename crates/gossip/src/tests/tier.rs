@@ -98,6 +98,7 @@ impl TestCluster {
                 facts,
                 jobs: None,
                 name: None,
+                guards: None,
             }]
         };
         let orders = Orders::new(name, Vec::new(), Arc::clone(&clock));

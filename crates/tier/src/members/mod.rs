@@ -10,6 +10,7 @@ pub mod clock_offset;
 pub mod codec;
 pub mod counts;
 pub mod gossiped;
+pub mod guards;
 pub mod incompatible;
 pub mod liveness;
 pub mod name_conflict;

@@ -5,6 +5,7 @@
 
 use crate::closing::rate::JobReport;
 use crate::members::claims::Answer;
+use crate::members::guards::GuardDigest;
 use crate::members::peer::PoolFacts;
 use crate::orders::Order;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,8 @@ const JOBS: u16 = 17;
 
 /// An empty section for [`PeerCounts::fills_gaps_once`](super::peer::PeerCounts::fills_gaps_once).
 pub const FILLS_GAPS_ONCE: u16 = 19;
+
+const GUARDS: u16 = 20;
 
 /// One member's facts about one pool.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,6 +59,16 @@ impl PoolRecord {
     pub(super) fn jobs(&self) -> Option<Vec<JobReport>> {
         let (_, bytes) = self.sections.iter().find(|(id, _)| *id == JOBS)?;
         Some(JobReport::decode(bytes))
+    }
+
+    pub(super) fn guards_section(guards: GuardDigest) -> (u16, Vec<u8>) {
+        (GUARDS, guards.encode())
+    }
+
+    /// `None`: they are in the record of another pool, or the member's release sends none.
+    pub(super) fn guards(&self) -> Option<GuardDigest> {
+        let (_, bytes) = self.sections.iter().find(|(id, _)| *id == GUARDS)?;
+        GuardDigest::decode(bytes)
     }
 
     pub(super) fn fills_gaps_once(&self) -> bool {

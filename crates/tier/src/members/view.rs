@@ -5,6 +5,7 @@ use crate::closing::rate::JobReport;
 use crate::endpoint::EndpointId;
 use crate::event::PeerVerdict;
 use crate::members::codec;
+use crate::members::guards::GuardDigest;
 use crate::members::incompatible::Incompatibility;
 use crate::members::peer::{PeerCounts, PoolFacts, ReportedHealth, SourceUsage};
 use crate::members::record::{MemberTag, PoolRecord};
@@ -129,6 +130,11 @@ impl Member {
             return self.state != MemberState::Gone && self.last_used.contains(&endpoint);
         }
         self.pools.values().any(|held| held.record.facts.counts.get(endpoint) > Some(0))
+    }
+
+    /// The guards of its listeners. `None`: its release reports none, or it has no listeners yet.
+    pub fn guards(&self) -> Option<GuardDigest> {
+        self.pools.values().find_map(|held| held.record.guards())
     }
 
     /// Its jobs that close connections. `None`: its release reports none, or no record of it is known.

@@ -195,6 +195,8 @@ pub struct TierCondition {
     pub indirect: Vec<String>,
     /// Members with other pools.
     pub differing: Vec<String>,
+    /// Members that let other clients in, and for how many seconds.
+    pub other_guards: Vec<(String, u64)>,
     /// Seeds and former members that send with an unknown key, by name if it is known, else by address.
     pub other_keys: Vec<String>,
     /// Instances that cannot be members for another reason, and that reason.

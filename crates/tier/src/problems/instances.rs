@@ -2,7 +2,7 @@
 
 use super::facts::{MemberFacts, TierCondition};
 use super::problem::{Problem, ProblemCause, Severity};
-use super::wording::{distinct, sentence};
+use super::wording::{distinct, examples, sentence};
 use std::collections::BTreeMap;
 
 /// A start or a reload of all instances takes this long. Until then it is no problem that they differ, or that one is alone.
@@ -13,6 +13,9 @@ const LOST_S: u64 = 5;
 
 /// Wall clocks that differ by more make it hard to compare logs. Members that differ by far more do not understand each other.
 const SKEW_MS: u64 = 2000;
+
+/// A new CA or revocation list may take this long to reach all hosts, by a rollout or by cron.
+const ROLLOUT_S: u64 = 600;
 
 /// The texts of a problem of one or several instances.
 struct Wording<'w> {
@@ -50,7 +53,7 @@ impl Wording<'_> {
 
 pub(super) fn problems(members: &[&MemberFacts]) -> Vec<Problem> {
     let found = limits(members).into_iter().chain(losses(members)).chain([missing(members)]);
-    let found = found.chain(membership(members));
+    let found = found.chain(membership(members)).chain([access(members)]);
     found.chain(obstacles(members)).chain(configuration(members)).flatten().collect()
 }
 
@@ -242,6 +245,28 @@ fn obstacles(members: &[&MemberFacts]) -> [Option<Problem>; 3] {
         }),
         clock.of(members, |member| skew_ms(member) > SKEW_MS),
     ]
+}
+
+/// Names the instance that differs from the most others, because its files are the likeliest to be
+/// wrong.
+fn access(members: &[&MemberFacts]) -> Option<Problem> {
+    fn lasting(member: &MemberFacts) -> impl Iterator<Item = &(String, u64)> {
+        member.tier.other_guards.iter().filter(|(_, for_s)| *for_s >= ROLLOUT_S)
+    }
+    let odd = members.iter().max_by_key(|member| (lasting(member).count(), &member.name))?;
+    let for_s = lasting(odd).map(|(_, for_s)| *for_s).max()?;
+    let others: Vec<_> = lasting(odd).map(|(name, _)| name).collect();
+    let text =
+        format!("instance {} does not let the same clients in as {}", odd.name, examples(&others));
+    let advice = "`tidegate members` shows which differ; compare client_ca and crl, their files and settings, and which listeners have allow_file or deny_file";
+    let seeing = members.iter().filter(|member| lasting(member).next().is_some());
+    let problem = Problem::new(ProblemCause::AccessDiffers, Severity::Warn, text, advice);
+    Some(
+        problem
+            .about(others)
+            .seen_by(seeing.map(|member| member.name.as_str()))
+            .lasting(Some(for_s)),
+    )
 }
 
 fn configuration(members: &[&MemberFacts]) -> [Option<Problem>; 2] {

@@ -11,6 +11,12 @@ fn miss_third(tier: &mut Tier) {
     }
 }
 
+fn set_second_apart(tier: &mut Tier, for_s: u64) {
+    for (observer, other) in [(0, "lb-2"), (1, "lb-1"), (1, "lb-3"), (2, "lb-2")] {
+        tier[observer].tier.other_guards.push((other.into(), for_s));
+    }
+}
+
 pub(super) const MEMBERSHIP: &[Incident] = &[
     incident(
         "a seed has never answered",
@@ -68,6 +74,12 @@ pub(super) const MEMBERSHIP: &[Incident] = &[
             tier[1].tier.indirect.push("lb-3".into());
         },
         &[(C::InstanceDeaf, Warn, "instance lb-3 receives nothing")],
+    ),
+    incident("a revocation list is on its way", |tier| set_second_apart(tier, 599), &[]),
+    incident(
+        "a revocation list has missed one host",
+        |tier| set_second_apart(tier, 600),
+        &[(C::AccessDiffers, Warn, "instance lb-2 does not let the same clients in as lb-1, lb-3")],
     ),
     incident(
         "two have one name, and both serve",

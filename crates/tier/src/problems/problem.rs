@@ -133,6 +133,8 @@ pub enum ProblemCause {
     FilesRefused,
     /// A client CA has no revocation list, while others have one.
     CrlMissing,
+    /// Instances let different clients in: by their client CAs, revoked certificates, or use of address lists.
+    AccessDiffers,
     /// Brokers do not allow the routing probe.
     RoutingProbeRefused,
     /// The brokers' API does not let tidegate ask about evacuations.

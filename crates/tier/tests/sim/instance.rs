@@ -215,6 +215,7 @@ impl Process {
             listeners: 0,
             jobs: None,
             name: None,
+            guards: None,
             facts: PoolFacts {
                 counts: self.picker.counts(),
                 rate: self.picker.rate(now),

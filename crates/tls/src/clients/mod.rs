@@ -4,14 +4,17 @@ use super::files::TlsFiles;
 use super::files::facts::CertificateFacts;
 use super::files::report::TlsReport;
 use super::policy::TlsPolicy;
-use super::settings::{ClientAuth, ServerSettings};
+use super::settings::{ClientAuth, ClientSettings, CrlExpired, ServerSettings};
 use authorities::CaFile;
 use coverage::ListCoverage;
 use crl::CrlContext;
 use revocation::Revocation;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use trust::ClientTrust;
+use verifier::INTERMEDIATES_MAX;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 #[derive(Debug)]
 pub(super) struct ClientVerification {
@@ -19,6 +22,8 @@ pub(super) struct ClientVerification {
     pub(super) trusts: Vec<(Option<Box<Path>>, ClientTrust)>,
     pub(super) revocation: Revocation,
     coverage: ListCoverage,
+    /// See [`crate::Store::client_digest`].
+    pub(super) digest: Option<u64>,
 }
 
 /// The verification that is in use while files are read again.
@@ -76,8 +81,9 @@ impl ClientVerification {
             ClientTrust::new(listener, read, &revocation, &settings.clients, provider, report)
         });
         let trusts: Vec<_> = trusts.collect();
+        let digest = digest(&settings.clients, &trusts, &revocation);
         let names = names.into_iter().map(|own| own.map(Into::into));
-        Some(Self { trusts: names.zip(trusts).collect(), revocation, coverage })
+        Some(Self { trusts: names.zip(trusts).collect(), revocation, coverage, digest })
     }
 
     fn trust(&self, own: Option<&Path>) -> Option<&ClientTrust> {
@@ -102,6 +108,34 @@ impl ClientVerification {
         let dates = trusts.filter_map(|(_, trust)| trust.first_to_expire());
         dates.min_by_key(|(_, end)| *end)
     }
+}
+
+/// Instances of different releases compare this digest, so what goes into it must not change. Paths,
+/// the order within files and the dates of lists do not count. The first of `trusts` is the default.
+fn digest(
+    settings: &ClientSettings,
+    trusts: &[ClientTrust],
+    revocation: &Revocation,
+) -> Option<u64> {
+    trusts.iter().find(|trust| !trust.authorities.is_empty())?;
+    let mut parts = BTreeSet::new();
+    for (index, trust) in trusts.iter().enumerate() {
+        let cas: BTreeSet<&[u8]> = trust.authorities.iter().map(|facts| &*facts.der).collect();
+        parts.insert(xxh3_64_with_seed(&Vec::from_iter(cas).concat(), (index == 0).into()));
+    }
+    for list in revocation.lists() {
+        let issuer = xxh3_64(&list.issuer.canonical);
+        parts.extend(list.serials.iter().map(|serial| xxh3_64_with_seed(serial, issuer)));
+    }
+    let rules = [
+        u8::from(settings.auth == ClientAuth::Optional),
+        u8::from(settings.crl_expired == CrlExpired::Refuse),
+        settings
+            .intermediates_max
+            .filter(|max| usize::from(*max) < INTERMEDIATES_MAX)
+            .unwrap_or(u8::MAX),
+    ];
+    Some(parts.into_iter().fold(xxh3_64(&rules), u64::wrapping_add))
 }
 
 /// The file `own` with the client CAs of some server names, or that of the listener.

@@ -491,3 +491,15 @@ fn a_name_respelt_after_signing_fails_the_signature() {
         assert!(error.contains("BadSignature"), "{error}");
     }
 }
+
+#[test]
+fn the_digest_covers_cas_and_revoked_clients_but_no_paths_orders_or_dates() {
+    let [a, b] = ["a", "b"].map(Ca::new);
+    let digest = |cas: &[&Ca], lists: &[String]| Fixture::new(cas, lists).clients.unwrap().digest;
+    let own = digest(&[&a, &b], &[a.list(&[7, 8]) + &b.list(&[])]);
+    let reissued = a.list_with(2027, &[8, 7], &CrlOptions::default());
+    assert_eq!(digest(&[&b, &a, &a], &[b.list(&[]), reissued]), own);
+    assert_ne!(digest(&[&a], &[a.list(&[7, 8])]), own);
+    assert_ne!(digest(&[&a, &b], &[a.list(&[7]), b.list(&[])]), own);
+    assert_ne!(digest(&[&a, &b], &[a.list(&[7]), b.list(&[8])]), own);
+}

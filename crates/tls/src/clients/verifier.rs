@@ -25,7 +25,7 @@ use std::sync::Arc;
 use webpki::{Cert, EndEntityCert, Error, KeyUsage, VerifiedPath, spki_for_anchor};
 
 /// Most intermediates of a client that are used, as many as webpki allows on one path.
-const INTERMEDIATES_MAX: usize = 6;
+pub(super) const INTERMEDIATES_MAX: usize = 6;
 
 /// Most intermediates of one name: a CA and its successor. webpki tries them in every order, before the client has proved that it has a
 /// key. Six would be 1957 paths, and as much work as 20 handshakes.

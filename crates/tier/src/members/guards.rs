@@ -1,0 +1,168 @@
+//! Whether members let the same clients in. A listener's *guards* are its client CAs, its revoked
+//! certificates, and whether it has address lists.
+//!
+//! Unlike the fingerprints of a configuration, the digest holds no defaults, so members of
+//! different releases compare it. What goes into it must therefore never change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// What decides who gets in at one listener.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ListenerGuards {
+    /// A digest of how client certificates are verified. `None`: none are requested.
+    pub certificates: Option<u64>,
+    /// Only the presence of a list counts, because its entries may differ between hosts.
+    pub has_allow_file: bool,
+    /// See `has_allow_file`.
+    pub has_deny_file: bool,
+}
+
+impl ListenerGuards {
+    fn bytes(self) -> impl Iterator<Item = u8> {
+        let lists = [self.has_allow_file, self.has_deny_file].map(u8::from);
+        self.certificates.unwrap_or(0).to_be_bytes().into_iter().chain(lists)
+    }
+}
+
+/// The guards of all listeners of a member. The default stands for a member without any.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GuardDigest {
+    ports: u32,
+    guards: u32,
+    guards_by_port: u32,
+}
+
+impl GuardDigest {
+    /// The digest of listeners with these ports and guards.
+    pub fn of(listeners: impl IntoIterator<Item = (u16, ListenerGuards)>) -> Self {
+        let listeners = BTreeSet::from_iter(listeners);
+        let (ports, guards): (BTreeSet<_>, BTreeSet<_>) = listeners.iter().copied().unzip();
+        if guards.iter().all(|one| *one == ListenerGuards::default()) {
+            return Self::default();
+        }
+        let by_port =
+            listeners.into_iter().flat_map(|(port, one)| one.bytes().chain(port.to_be_bytes()));
+        Self {
+            ports: hash(ports.into_iter().flat_map(u16::to_be_bytes)),
+            guards: hash(guards.into_iter().flat_map(ListenerGuards::bytes)),
+            guards_by_port: hash(by_port),
+        }
+    }
+
+    /// Whether any listener has a guard.
+    pub fn is_any(self) -> bool {
+        self != Self::default()
+    }
+
+    /// Whether two members let different clients in. Members on one host have different ports,
+    /// which alone is no difference.
+    pub const fn differs(self, other: Self) -> bool {
+        if self.ports == other.ports {
+            self.guards_by_port != other.guards_by_port
+        } else {
+            self.guards != other.guards
+        }
+    }
+
+    /// What the guards add to the fingerprint of the listeners, of which tables show the upper half.
+    pub fn fingerprint(self) -> u64 {
+        u64::from(self.guards_by_port) << 32
+    }
+
+    /// The section of a record. It is empty without guards, so that it costs no allocation.
+    pub(super) fn encode(self) -> Vec<u8> {
+        let parts = [self.ports, self.guards, self.guards_by_port];
+        if self.is_any() { parts.map(u32::to_be_bytes).concat() } else { Vec::new() }
+    }
+
+    /// A later release may append more.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        if bytes.is_empty() {
+            return Some(Self::default());
+        }
+        let [ports, guards, guards_by_port] =
+            bytes.as_chunks().0.first_chunk()?.map(u32::from_be_bytes);
+        Some(Self { ports, guards, guards_by_port })
+    }
+}
+
+fn hash(bytes: impl Iterator<Item = u8>) -> u32 {
+    u32::try_from(xxh3_64(&bytes.collect::<Vec<_>>()) >> 32).unwrap_or(0)
+}
+
+/// Since when other members have had other guards than this one, by their names.
+#[derive(Debug, Default)]
+pub struct GuardDifferences(BTreeMap<String, Instant>);
+
+impl GuardDifferences {
+    /// Returns the `others` that differ from `own`, each with the seconds since the first review in a
+    /// row that found it so.
+    pub fn review<'m>(
+        &mut self,
+        own: GuardDigest,
+        others: impl Iterator<Item = (&'m str, GuardDigest)>,
+        now: Instant,
+    ) -> Vec<(String, u64)> {
+        let former = std::mem::take(&mut self.0);
+        let mut differing = Vec::new();
+        for (name, _) in others.filter(|(_, guards)| guards.differs(own)) {
+            let since = former.get(name).copied().unwrap_or(now);
+            self.0.insert(name.to_owned(), since);
+            differing.push((name.to_owned(), now.saturating_duration_since(since).as_secs()));
+        }
+        differing
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    const OPEN: ListenerGuards =
+        ListenerGuards { certificates: None, has_allow_file: false, has_deny_file: false };
+    const MTLS: ListenerGuards = ListenerGuards { certificates: Some(1), ..OPEN };
+
+    #[test]
+    fn members_differ_in_their_guards_but_not_in_ports_alone() {
+        let own = GuardDigest::of([(1883, OPEN), (8883, MTLS)]);
+        for (other, differs) in [
+            ([(8883, MTLS), (1883, OPEN)], false),
+            ([(1884, OPEN), (8884, MTLS)], false),
+            ([(1883, OPEN), (8883, OPEN)], true),
+            ([(1883, MTLS), (8883, OPEN)], true),
+            ([(1884, MTLS), (8884, MTLS)], true),
+            ([(1883, OPEN), (8883, ListenerGuards { certificates: Some(2), ..OPEN })], true),
+            ([(1883, OPEN), (8883, ListenerGuards { has_allow_file: true, ..MTLS })], true),
+            ([(1883, OPEN), (8883, ListenerGuards { has_deny_file: true, ..MTLS })], true),
+        ] {
+            let received = GuardDigest::decode(&GuardDigest::of(other).encode()).unwrap();
+            assert_eq!(own.differs(received), differs, "{other:?}");
+        }
+        assert_eq!(GuardDigest::decode(&[1; 11]), None);
+    }
+
+    #[test]
+    fn the_digest_is_a_contract_between_releases() {
+        assert_eq!(
+            GuardDigest::of([(1883, OPEN), (8883, MTLS)]).encode(),
+            [174, 96, 115, 113, 227, 28, 139, 175, 128, 15, 107, 16]
+        );
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "an arbitrary origin for virtual time")]
+    fn a_difference_lasts_until_the_members_agree() {
+        let mut differences = GuardDifferences::default();
+        let mut now = Instant::now();
+        for (guards, expected) in [(MTLS, Some(0)), (MTLS, Some(9)), (OPEN, None), (MTLS, Some(0))]
+        {
+            let others = [("lb-2", GuardDigest::of([(1883, guards)]))].into_iter();
+            let found = differences.review(GuardDigest::default(), others, now);
+            assert_eq!(found.first().map(|(_, for_s)| *for_s), expected);
+            now += Duration::from_secs(9);
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Tests: instances that let different clients in.
+
+use super::threads::sleep_ms;
+use super::world::{Setup, World};
+use crate::running::listeners::ActiveListener;
+use hyper::Method;
+use std::sync::Arc;
+use std::time::Duration;
+use tidegate_relay::listener::{ConnectionLimit, ListenerLimits};
+
+/// Until this is called, an instance publishes no guards, like an earlier release.
+fn set_listener(world: &World, instance: usize, deny_file: Option<&str>) {
+    let process = world.process(instance);
+    let mut settings = process.lifecycle.active_config.borrow().config.listeners[0].clone();
+    settings.lists.deny = deny_file.map(Into::into);
+    let limits =
+        ListenerLimits::new(&settings, ConnectionLimit::new(1), Arc::default(), &Arc::default());
+    let access_list = Arc::clone(limits.access_list());
+    let listener = ActiveListener { addr: settings.bind, settings, store: None, access_list };
+    process.upgrader.link.listeners.replace(vec![listener]);
+}
+
+async fn has_problem(world: &World) -> bool {
+    let target = "/api/v1/problems?tier".to_owned();
+    let response = world.process(0).request(Method::GET, target, Duration::from_secs(5)).await;
+    response.unwrap().1.to_string().contains("access_differs")
+}
+
+#[test]
+fn a_missing_guard_is_a_problem_after_ten_minutes_and_an_earlier_release_is_none() {
+    Setup::new(0, 3, 2).run(|world| async move {
+        set_listener(&world, 0, Some("deny.cidr"));
+        set_listener(&world, 1, None);
+        for (wait_ms, is_problem) in [(2000, false), (590_000, false), (20_000, true)] {
+            sleep_ms(wait_ms).await;
+            assert_eq!(has_problem(&world).await, is_problem, "after {wait_ms} ms more");
+        }
+        set_listener(&world, 1, Some("another/path"));
+        sleep_ms(2000).await;
+        assert!(!has_problem(&world).await);
+    });
+}
