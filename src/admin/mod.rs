@@ -34,5 +34,6 @@ pub(crate) mod tests;
 mod walker;
 
 pub use backend::{AdminBackend, PendingSave, WalkingBackend};
+pub(crate) use server::SharedSettings;
 pub use server::{AdminBindError, AdminHandle, AdminStartError, bind, page_url, start};
 pub use walker::AdminApi;

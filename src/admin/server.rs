@@ -142,11 +142,14 @@ pub(super) fn start_with(
     Ok(AdminHandle { settings, cancel, thread: Some(thread) })
 }
 
+/// The settings of one server, through which its tokens can be replaced.
+pub(crate) type SharedSettings = Arc<ArcSwap<AdminSettings>>;
+
 /// The running server. Dropping it stops the server without waiting.
 #[derive(Debug)]
 #[must_use = "dropping the handle stops the server"]
 pub struct AdminHandle {
-    settings: Arc<ArcSwap<AdminSettings>>,
+    settings: SharedSettings,
     cancel: CancellationToken,
     thread: Option<JoinHandle<()>>,
 }
@@ -155,6 +158,10 @@ impl AdminHandle {
     /// The settings in force. Their tokens may be newer than those of the active configuration.
     pub fn settings(&self) -> AdminSettings {
         AdminSettings::clone(&self.settings.load())
+    }
+
+    pub(crate) fn shared_settings(&self) -> SharedSettings {
+        Arc::clone(&self.settings)
     }
 
     /// Replaces the tokens, from the next request on. The address does not change.

@@ -18,8 +18,8 @@ use crate::process::signals::{ReceivedSignals, SignalHandlers};
 use crate::process::systemd::service::ReloadSocket;
 use crate::process::upgrade::migration::MigrationReceiver;
 use crate::process::upgrade::takeover;
-use crate::process::watch::certificates::CertificateWatch;
 use crate::process::watch::config_file;
+use crate::process::watch::schedule::FileWatch;
 use crate::running::active_config::{ActiveConfig, ConfigDrift, ReloadRequest};
 use crate::running::cluster_link::ClusterLink;
 use crate::running::limits::ResourceLimits;
@@ -185,11 +185,15 @@ impl Control {
             active_config: channels.active,
             drift: channels.drift,
             limits: self.limits,
+            files: FileWatch::new(
+                assembly.listeners,
+                pools.clone(),
+                admin.handle.shared_settings(),
+            ),
             pools,
             pool_deps: assembly.pool_deps,
             tier,
             names,
-            certificates: CertificateWatch::new(),
             counts: ReloadCounts::register(&self.metrics),
         };
         Ok(ControlLoop {

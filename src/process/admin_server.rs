@@ -10,7 +10,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A running server. Dropping it stops the server.
 pub(crate) struct AdminServer {
     pub(super) backend: AdminApi,
-    pub(super) handle: AdminHandle,
+    pub(crate) handle: AdminHandle,
     /// For a new process; `None` after it was handed over.
     pub(super) socket: Option<TcpListener>,
 }

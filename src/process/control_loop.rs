@@ -9,7 +9,6 @@ use super::systemd::notify;
 use super::systemd::service::ReloadSocket;
 use super::upgrade::migration::MigrationSender;
 use super::upgrade::upgrader::Upgrader;
-use super::watch::certificates;
 use crate::running::active_config::ReloadRequest;
 use tidegate_api::orders::ReloadOrder;
 use tidegate_runtime::tasks::{TaskThread, Tasks};
@@ -105,6 +104,8 @@ impl ChangeLoop {
         let Self { listeners, admin, requests, reloader, upgrader } = self;
         let mut accepts = true;
         loop {
+            // A reload or a failed upgrade may have started another server.
+            reloader.files.admin = admin.handle.shared_settings();
             let request = tokio::select! {
                 () = signals.hangup() => None,
                 // The accept loops keep the sockets open until their queues are empty.
@@ -113,11 +114,7 @@ impl ChangeLoop {
                     (upgrader.socket, accepts) = (None, false);
                     continue;
                 }
-                renewals = reloader.certificates.changed(&listeners.active, &reloader.pools, &admin.handle) => {
-                    certificates::apply(renewals);
-                    listeners.active.announce_change();
-                    continue;
-                }
+                never = reloader.files.run() => match never {},
                 Some(request) = requests.recv() => Some(request),
                 stream = upgrader.accept() => {
                     match upgrader.hand_over(stream, listeners, admin, &mut reloader.names, requests).await {

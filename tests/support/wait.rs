@@ -27,7 +27,7 @@ pub async fn for_value<T: Debug>(
     for_value_within(DEADLINE, what, read, is).await
 }
 
-/// The same for the effect of a changed file. On a busy machine an instance checks its files only every 10 s, and may need two checks.
+/// The same for the effect of a changed file. An instance waits up to 10 s until a file is complete, and may need two checks.
 pub async fn for_watched_file<T: Debug>(
     what: &str,
     read: impl AsyncFnMut() -> T,

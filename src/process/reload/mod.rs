@@ -14,7 +14,7 @@ pub(crate) use transaction::needs_restart;
 
 use super::admin_server::AdminServer;
 use super::listener_set::{ListenerSet, PreparedListeners};
-use super::watch::certificates::CertificateWatch;
+use super::watch::schedule::FileWatch;
 use crate::config::{Config, ConfigError, InstanceSettings, LogSettings};
 use crate::name_server::NameServer;
 use crate::running::active_config::{ActiveConfig, ConfigDrift, refused};
@@ -46,7 +46,7 @@ pub(crate) struct Reloader {
     pub(crate) pool_deps: PoolDependencies,
     pub(crate) tier: Tier,
     pub(crate) names: NameServer,
-    pub(crate) certificates: CertificateWatch,
+    pub(crate) files: FileWatch,
     pub(crate) counts: ReloadCounts,
 }
 
@@ -221,6 +221,7 @@ impl Reloader {
         // Operators may have set another level in the meantime.
         log::change(level, *format);
         self.change_listeners(listeners, opened, new);
+        self.files.reset();
         self.active_config.send_replace(active_config);
         if let Some(cluster) = cluster {
             // Changes of the pools are sent with the next push.
@@ -232,14 +233,13 @@ impl Reloader {
     }
 
     fn change_listeners(
-        &mut self,
+        &self,
         listeners: &mut ListenerSet,
         opened: PreparedListeners,
         new: &Config,
     ) {
         listeners.commit(opened, new, &self.pools);
         listeners.store_in_systemd();
-        self.certificates.reset();
         let accepting = listeners.active.load_full();
         let accepting = accepting.iter().map(|active| active.addr);
         self.pool_deps.own.set(accepting.chain([new.admin.bind]));

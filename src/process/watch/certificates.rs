@@ -1,41 +1,27 @@
 //! Applies renewed certificates, address lists and admin tokens without a reload, so that certbot, cert-manager or an operator only need
 //! to write the files.
 //!
-//! The files are checked every two seconds, or less often if there are thousands, on threads that may hang. They are read after a change. A
-//! certificate and its key are written one after the other: until they match, the previous pair stays in use. If they still do not match at
+//! A certificate and its key are written one after the other: until they match, the previous pair stays in use. If they still do not match at
 //! the next check, this is logged once and shown in a metric. Part of a file may be valid, too, so no file is read while it is being
 //! written.
 
 use super::settled::FileState;
 use super::token;
-use crate::admin::AdminHandle;
+use crate::admin::SharedSettings;
 use crate::config::{AdminSettings, AdminToken, Environment as _, System, files};
 use crate::process::listener_set::log_certificates;
-use crate::running::listeners::{ActiveListener, ActiveListeners};
-use crate::running::pool_set::PoolSet;
+use crate::running::listeners::ListenerTable;
 use crate::running::pools::RunningPool;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_relay::listener::{AccessList, AddressSet, ListKind, read_list};
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::secret::Secret;
-use tidegate_runtime::timers::sleep_about;
 use tidegate_tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
-use tokio::task::{self, JoinError, JoinSet};
-use tokio::time::Instant;
-
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Checks take at most 1/500 of the time, as long as each file is checked every [`POLL_INTERVAL_MAX`]. Thousands of files take some 10 ms.
-const CHECK_TIME_RATIO: u32 = 500;
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
-
-/// The polling interval after a change.
-const POLL_INTERVAL_AFTER_CHANGE: Duration = Duration::from_millis(400);
 
 /// A file is read when it has not changed for this long.
 const QUIET: Duration = Duration::from_millis(300);
@@ -44,33 +30,17 @@ const QUIET: Duration = Duration::from_millis(300);
 const QUIET_LIST: Duration = Duration::from_secs(2);
 const QUIET_INCOMPLETE_LIST: Duration = Duration::from_secs(10);
 
-/// If reading takes longer, the file system hangs.
-const HANG_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Watches the files of all listeners and pools. Each has its own check, so one that hangs does not delay the others.
-pub(crate) struct CertificateWatch {
-    next_check: Instant,
-    checks: JoinSet<CheckResult>,
-    busy: HashMap<task::Id, RunningCheck>,
-    states: BTreeMap<String, FileState>,
-}
-
-struct RunningCheck {
-    whose: String,
-    since: Instant,
-    owner: FileOwner,
-    /// Set when the check was reported as hanging: the number of mistakes before that.
-    hangs: Option<usize>,
-}
-
-/// The component that uses the files, and reports changed ones that cannot be used.
+/// Files that are read together, with the component that uses them.
 #[derive(Clone)]
-enum FileOwner {
-    Certificates(Arc<Store>),
-    List(Arc<AccessList>, ListKind),
-    Pool,
-    Token(TokenField),
+pub(super) enum FileOwner {
+    Listener(Arc<Store>, Arc<ServerSettings>),
+    List(Arc<AccessList>, ListKind, PathBuf),
+    Pool(OutboundTls),
+    Token(TokenField, AdminToken),
 }
+
+/// Owners by their names in the log.
+pub(super) type FileOwners = BTreeMap<String, FileOwner>;
 
 /// Selects one of the admin API's tokens.
 type TokenField = fn(&mut AdminSettings) -> &mut Option<AdminToken>;
@@ -80,188 +50,107 @@ const TOKENS: [(&str, TokenField); 2] = [
     ("admin.write_token_file", |settings| &mut settings.write_token),
 ];
 
-impl FileOwner {
-    /// Replaces the number of mistakes in changed files. Returns the former one.
-    fn set_mistakes(&self, mistakes: usize) -> usize {
-        match self {
-            Self::Certificates(store) => store.set_mistake_count(mistakes),
-            Self::List(access_list, which) => access_list.set_refused(*which, mistakes > 0).into(),
-            Self::Pool | Self::Token(_) => 0,
-        }
-    }
-}
-
-struct CheckResult {
-    whose: String,
-    took: Duration,
-    state: FileState,
-    read: Option<FileUpdate>,
-}
-
 /// New contents to apply.
-enum FileUpdate {
-    Certificates(StoreRenewal),
+pub(super) enum FileUpdate {
+    Certificates(Box<IdentityRenewal>),
     /// `None`: the file cannot be used.
     List(Option<AddressSet>),
     Token(Secret),
 }
 
-impl CertificateWatch {
-    pub(crate) fn new() -> Self {
-        Self {
-            next_check: Instant::now() + POLL_INTERVAL,
-            checks: JoinSet::new(),
-            busy: HashMap::new(),
-            states: BTreeMap::new(),
-        }
-    }
-
-    /// Resets the watch for changed listeners. The results of running checks are dropped. A list that has changed since it was read is
-    /// still to be read, because a reload keeps the known ones.
-    pub(crate) fn reset(&mut self) {
-        let states = std::mem::take(&mut self.states);
-        *self = Self { states, ..Self::new() };
-    }
-
-    /// Returns renewed certificates, and applies changed address lists and tokens. Cancel-safe.
-    pub(crate) async fn changed(
-        &mut self,
-        active: &ActiveListeners,
-        pools: &PoolSet,
-        admin: &AdminHandle,
-    ) -> StoreRenewal {
-        loop {
-            tokio::select! {
-                Some(result) = self.checks.join_next_with_id() => {
-                    let id = result.as_ref().map_or_else(JoinError::id, |(id, _)| *id);
-                    let busy = self.busy.remove(&id);
-                    // The panic is in the log, and the next check may succeed.
-                    let Ok((_, CheckResult { whose, took, state, read })) = result else {
-                        continue;
-                    };
-                    let now = Instant::now();
-                    if state.is_pending() {
-                        self.next_check = self.next_check.min(now + POLL_INTERVAL_AFTER_CHANGE);
-                    } else {
-                        let pause = (CHECK_TIME_RATIO * took).min(POLL_INTERVAL_MAX);
-                        self.next_check = self.next_check.max(now + pause);
-                    }
-                    self.states.insert(whose.clone(), state);
-                    let Some(RunningCheck { owner, hangs, .. }) = busy else {
-                        continue;
-                    };
-                    match (read, &owner) {
-                        (Some(FileUpdate::Certificates(renewal)), _) => return renewal,
-                        (Some(FileUpdate::List(Some(addresses))), FileOwner::List(access_list, which)) => {
-                            tracing::info!(whose, ranges = addresses.ranges(), "address list read");
-                            access_list.replace_list(*which, addresses);
-                            active.announce_change();
-                        }
-                        (Some(FileUpdate::List(_)), _) => {
-                            owner.set_mistakes(1);
-                        }
-                        (Some(FileUpdate::Token(secret)), FileOwner::Token(field)) => {
-                            replace_token(&whose, admin, *field, secret);
-                        }
-                        (None | Some(FileUpdate::Token(_)), _) => {
-                            if let Some(before) = hangs {
-                                owner.set_mistakes(before);
-                            }
-                        }
-                    }
-                }
-                () = sleep_about(self.next_check.duration_since(Instant::now())) => {
-                    self.next_check = Instant::now() + POLL_INTERVAL;
-                    self.start_checks(&active.load(), &pools.load().current);
-                    self.start_token_checks(admin.settings());
-                    self.report_hanging_checks();
-                }
-            }
-        }
-    }
-
-    /// Starts a check for each listener and pool without a running one.
-    fn start_checks(&mut self, active: &[ActiveListener], pools: &[RunningPool]) {
-        for listener in active {
+impl FileOwner {
+    pub(super) fn all(
+        listeners: &ListenerTable,
+        pools: &[RunningPool],
+        admin: &AdminSettings,
+    ) -> FileOwners {
+        let mut all = FileOwners::new();
+        for listener in listeners.load().iter() {
+            let name = &listener.settings.name;
             if let (Some(store), Some(settings)) = (&listener.store, &listener.settings.tls) {
-                let whose = format!("listener {}", store.name());
-                let (used, settings) = (Arc::clone(store), settings.clone());
-                let read = move |whose: &str, state: FileState| {
-                    check_listener(whose, state, used, &settings)
-                };
-                self.begin(whose, FileOwner::Certificates(Arc::clone(store)), read);
+                let owner = Self::Listener(Arc::clone(store), settings.clone().into());
+                all.insert(format!("listener {name}"), owner);
             }
-        }
-        for listener in active {
             // Each list has its own check, so that an error in one does not block changes in the other.
             for (which, path) in listener.settings.lists.paths() {
-                let whose = format!("{} of listener {}", which.key(), listener.settings.name);
-                let path = path.clone();
-                let read = move |whose: &str, state: FileState| check_list(whose, state, &path);
-                self.begin(whose, FileOwner::List(Arc::clone(&listener.access_list), which), read);
+                let owner = Self::List(Arc::clone(&listener.access_list), which, path.clone());
+                all.insert(format!("{} of listener {name}", which.key()), owner);
             }
         }
-        for running in pools {
-            let settings = &running.settings;
+        for RunningPool { pool, settings, .. } in pools {
             for (prefix, outbound) in [("", &settings.tls), ("load of ", &settings.load_tls)] {
-                let Some(outbound) = outbound.clone() else {
-                    continue;
-                };
-                let whose = format!("{prefix}pool {}", running.pool.name());
-                let read = move |whose: &str, state: FileState| {
-                    (check_pool(whose, state, &outbound), None)
-                };
-                self.begin(whose, FileOwner::Pool, read);
+                if let Some(outbound) = outbound {
+                    all.insert(
+                        format!("{prefix}pool {}", pool.name()),
+                        Self::Pool(outbound.clone()),
+                    );
+                }
             }
         }
-    }
-
-    fn start_token_checks(&mut self, mut settings: AdminSettings) {
+        let mut admin = admin.clone();
         for (whose, field) in TOKENS {
-            if let Some(in_force) = field(&mut settings).take() {
-                let read = move |whose: &str, state| check_token(whose, state, &in_force);
-                self.begin(whose.to_owned(), FileOwner::Token(field), read);
+            if let Some(in_force) = field(&mut admin).take() {
+                all.insert(whose.to_owned(), Self::Token(field, in_force));
+            }
+        }
+        all
+    }
+
+    /// Reads the files if they have changed and are complete. Blocks.
+    pub(super) fn check(&self, whose: &str, state: FileState) -> (FileState, Option<FileUpdate>) {
+        match self {
+            Self::Listener(store, settings) => check_listener(whose, state, store, settings),
+            Self::List(.., path) => check_list(whose, state, path),
+            Self::Pool(outbound) => (check_pool(whose, state, outbound), None),
+            Self::Token(_, in_force) => check_token(whose, state, in_force),
+        }
+    }
+
+    /// Puts the result of [`Self::check`] in force. Returns whether a listener has changed.
+    pub(super) fn apply(&self, whose: &str, update: FileUpdate, admin: &SharedSettings) -> bool {
+        match (self, update) {
+            (Self::Listener(store, _), FileUpdate::Certificates(renewal)) => renew(store, *renewal),
+            (Self::List(access_list, which, _), FileUpdate::List(Some(addresses))) => {
+                tracing::info!(whose, ranges = addresses.ranges(), "address list read");
+                access_list.replace_list(*which, addresses);
+                true
+            }
+            (Self::Token(field, _), FileUpdate::Token(secret)) => {
+                replace_token(whose, admin, *field, secret);
+                false
+            }
+            _ => {
+                self.set_mistakes(1);
+                false
             }
         }
     }
 
-    fn begin(
-        &mut self,
-        whose: String,
-        owner: FileOwner,
-        read: impl FnOnce(&str, FileState) -> (FileState, Option<FileUpdate>) + Send + 'static,
-    ) {
-        if self.busy.values().any(|busy| busy.whose == whose) {
-            return;
+    /// Replaces the number of mistakes in changed files. Returns the former one.
+    pub(super) fn set_mistakes(&self, mistakes: usize) -> usize {
+        match self {
+            Self::Listener(store, _) => store.set_mistake_count(mistakes),
+            Self::List(access_list, which, _) => {
+                access_list.set_refused(*which, mistakes > 0).into()
+            }
+            Self::Pool(_) | Self::Token(..) => 0,
         }
-        let state = self.states.get(&whose).cloned().unwrap_or_default();
-        let busy = RunningCheck { whose: whose.clone(), since: Instant::now(), owner, hangs: None };
-        let handle = self.checks.spawn_blocking(move || {
-            let begun = Instant::now();
-            let (state, read) = read(&whose, state);
-            let took = begun.elapsed();
-            CheckResult { whose, took, state, read }
-        });
-        self.busy.insert(handle.id(), busy);
     }
 
-    fn report_hanging_checks(&mut self) {
-        for busy in self.busy.values_mut() {
-            if busy.hangs.is_none() && busy.since.elapsed() > HANG_TIMEOUT {
-                busy.hangs = Some(busy.owner.set_mistakes(1));
-                tracing::error!(
-                    whose = busy.whose,
-                    "cannot read changed files: the file system hangs; the previous contents stay in use"
-                );
-            }
-        }
+    /// Reports a check that does not return. Returns the number of mistakes before that.
+    pub(super) fn report_hang(&self, whose: &str) -> usize {
+        tracing::error!(
+            whose,
+            "cannot read changed files: the file system hangs; the previous contents stay in use"
+        );
+        self.set_mistakes(1)
     }
 }
 
 fn check_listener(
     whose: &str,
     state: FileState,
-    store: Arc<Store>,
+    store: &Store,
     settings: &ServerSettings,
 ) -> (FileState, Option<FileUpdate>) {
     let mut renewal = None;
@@ -272,7 +161,7 @@ fn check_listener(
         renewal = Some(renewed);
         mistakes
     });
-    (state, renewal.map(|renewal| FileUpdate::Certificates(StoreRenewal { store, renewal })))
+    (state, renewal.map(|renewal| FileUpdate::Certificates(Box::new(renewal))))
 }
 
 fn check_pool(whose: &str, state: FileState, outbound: &OutboundTls) -> FileState {
@@ -337,11 +226,11 @@ fn check_token(
     (state, update)
 }
 
-fn replace_token(whose: &str, admin: &AdminHandle, field: TokenField, secret: Secret) {
-    let mut settings = admin.settings();
+fn replace_token(whose: &str, admin: &SharedSettings, field: TokenField, secret: Secret) {
+    let mut settings = AdminSettings::clone(&admin.load());
     if let Some(token) = field(&mut settings) {
         token.secret = secret;
-        admin.configure(settings);
+        admin.store(Arc::new(settings));
         tracing::info!(whose, "token read");
     }
 }
@@ -362,15 +251,11 @@ fn describe(mistakes: &[TlsFinding]) -> Vec<String> {
     mistakes.iter().map(TlsFinding::to_string).collect()
 }
 
-/// What was read from the TLS files of a listener, and the store that it is for.
-pub(crate) struct StoreRenewal {
-    store: Arc<Store>,
-    renewal: IdentityRenewal,
-}
-
-pub(crate) fn apply(StoreRenewal { store, renewal }: StoreRenewal) {
-    let prepared = renewal.prepared;
-    if let Some(prepared) = prepared.filter(|prepared| store.differs(prepared)) {
+/// Returns whether the files differ from those in use.
+fn renew(store: &Store, renewal: IdentityRenewal) -> bool {
+    let prepared = renewal.prepared.filter(|prepared| store.differs(prepared));
+    let differs = prepared.is_some();
+    if let Some(prepared) = prepared {
         for warning in renewal.warnings {
             tracing::warn!(listener = store.name(), %warning, "certificate warning");
         }
@@ -378,6 +263,7 @@ pub(crate) fn apply(StoreRenewal { store, renewal }: StoreRenewal) {
         log_certificates(&store.contents());
     }
     store.set_mistake_count(renewal.mistakes.len());
+    differs
 }
 
 #[cfg(test)]

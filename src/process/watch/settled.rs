@@ -44,6 +44,10 @@ impl FileState {
         self.pending.is_some()
     }
 
+    pub(super) fn file_count(&self) -> usize {
+        self.stamps.len()
+    }
+
     /// Reads the files if they have changed and then stayed the same for `quiet`, or if they had errors that were not logged yet. The
     /// argument of `read`: whether the files may still be written.
     pub(crate) fn check(
