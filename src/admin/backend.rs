@@ -7,7 +7,7 @@ use tidegate_api::clients::ClientsView;
 use tidegate_api::closing::{ClosingMemberView, ClosingView};
 use tidegate_api::history::{HistoryQuery, HistoryView};
 use tidegate_api::listeners::ListenerView;
-use tidegate_api::member_reply::BanCountReply;
+use tidegate_api::member_reply::{BanCountReply, FilesReply};
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::PendingResponses;
 use tidegate_api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
@@ -96,6 +96,12 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// Sets the log level, globally or for one module, until the next reload.
     fn set_log(&self, level: &str, module: Option<&str>) -> Result<(), LogLevelError>;
 
+    /// Whether a listener of any member has client certificates or address lists.
+    fn has_guards(&self) -> bool;
+
+    /// Loads this instance's changed files for those listeners, as far as that takes only a moment.
+    fn load_files(&self) -> PendingFiles;
+
     /// Reads the configuration file again. `None`: there is no file, or the queue is full.
     fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>>;
 }
@@ -134,6 +140,9 @@ pub trait WalkingBackend: AdminBackend {
     /// Closes this instance's connections of a pool whose clients would now go to another one, or only counts them. Returns their number.
     fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize;
 }
+
+/// The changed files that are not in force.
+pub type PendingFiles = Pin<Box<dyn Future<Output = FilesReply> + Send>>;
 
 /// Why orders could not be saved for the next start; `None` if they were.
 pub type PendingSave = Pin<Box<dyn Future<Output = Option<String>> + Send>>;

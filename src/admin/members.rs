@@ -61,6 +61,7 @@ pub(super) async fn respond(api: &AdminApi, request: MemberRequest) -> Option<St
         MemberRequest::Reload(order) => {
             Some(reload_for_member(&*api.backend, order, REPLY_BYTES_MAX).await)
         }
+        MemberRequest::LoadFiles => Some(json!(api.backend.load_files().await).to_string()),
         MemberRequest::Clients(query) => {
             let view = api.clients(&query).await;
             api.look(|_| clients::fitted(view, REPLY_BYTES_MAX)).await
@@ -86,8 +87,8 @@ pub(super) fn respond_to_member(
         MemberRequest::Status => Some(
             json!(StatusReply { instance: backend.name().to_owned(), reloads: true }).to_string(),
         ),
-        // `respond` awaits it.
-        MemberRequest::Reload(_) => None,
+        // `respond` awaits these.
+        MemberRequest::Reload(_) | MemberRequest::LoadFiles => None,
         MemberRequest::Problems => problems::fitted(backend.facts(), bytes_max),
         MemberRequest::Closing => closing::fitted(backend.closing(), bytes_max),
         MemberRequest::Clients(query) => clients::fitted(backend.clients(&query), bytes_max),

@@ -18,6 +18,7 @@ mod connection;
 mod connection_table;
 mod deadline;
 pub mod eviction;
+mod files;
 mod handlers;
 pub(crate) mod history;
 pub(crate) mod instance;
@@ -33,7 +34,7 @@ mod server;
 pub(crate) mod tests;
 mod walker;
 
-pub use backend::{AdminBackend, PendingSave, WalkingBackend};
+pub use backend::{AdminBackend, PendingFiles, PendingSave, WalkingBackend};
 pub(crate) use server::SharedSettings;
 pub use server::{AdminBindError, AdminHandle, AdminStartError, bind, page_url, start};
 pub use walker::AdminApi;

@@ -2,6 +2,7 @@
 
 use super::backend::{AdminBackend, WalkingBackend};
 use super::closing::refusal_for_ports;
+use super::files::load_on_all_members;
 use super::orders::{log_and_describe, refusal_reply};
 use super::reply::{ApiReply, failure, json};
 use super::walker::AdminApi;
@@ -31,13 +32,15 @@ pub(super) async fn kick(
     };
     let selector = scope.selector(selector);
     tracing::info!(%peer, whom = %selector, rate, "operator closes connections");
+    let warnings = load_on_all_members(&*api.backend).await;
     let kicking = api.order(move |backend| {
         let others =
             backend.query_members(&MemberRequest::Kick { selector: selector.clone(), rate });
         (backend.kick(&selector, rate), others)
     });
     let (own, others) = kicking.await;
-    json(StatusCode::OK, &json!(sum_counts(api.backend.name(), own, vec![others]).await))
+    let counts = sum_counts(api.backend.name(), own, vec![others]).await;
+    json(StatusCode::OK, &json!(KickView { warnings, ..counts }))
 }
 
 /// Drains an endpoint and closes its clients.

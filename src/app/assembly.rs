@@ -16,6 +16,7 @@ use crate::running::phase::InstancePhase;
 use crate::running::pool_set::{PoolSet, Pools};
 use crate::running::pools::PoolDependencies;
 use crate::running::tier::Tier;
+use crate::running::watched_files::FileWatchHandle;
 use parking_lot::Mutex;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -134,6 +135,7 @@ impl Assembly {
             listeners: Arc::clone(&self.listeners),
             reloads: None,
             file_differs: ConfigDrift::default(),
+            files: FileWatchHandle::new().0,
             closer: Arc::clone(closer),
             clients: LiveClients {
                 instance: name.clone(),

@@ -30,6 +30,7 @@ use crate::running::phase::InstancePhase;
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::PoolDependencies;
 use crate::running::tier::Tier;
+use crate::running::watched_files::FileWatchHandle;
 use arc_swap::ArcSwap;
 use std::io;
 use std::net::{TcpListener, UdpSocket};
@@ -84,11 +85,12 @@ struct Joined {
     store_error: Option<StoreErrorReceiver>,
 }
 
-/// The channels between the admin API, the watch on the file, and the reloads.
+/// The channels between the admin API, the watches on files, and the reloads.
 struct ConfigChannels {
     active: watch::Sender<Arc<ActiveConfig>>,
     drift: ConfigDrift,
     reloads: mpsc::Sender<ReloadRequest>,
+    files: FileWatchHandle,
 }
 
 impl Control {
@@ -150,8 +152,9 @@ impl Control {
             TaskThread::start("tidegate-closer", &tasks).map_err(StartError::Thread)?;
         let closer = assembly.start_closer(&closer_thread.tasks);
         let (reloads, requests) = mpsc::channel(RELOADS_MAX);
-        let channels =
-            ConfigChannels { active, drift: ConfigDrift::register(&self.metrics), reloads };
+        let (files, loads) = FileWatchHandle::new();
+        let drift = ConfigDrift::register(&self.metrics);
+        let channels = ConfigChannels { active, drift, reloads, files };
         self.start_watches(&pools, &channels, &tasks);
         let api =
             self.start_api(assembly.backend(&tier, &closer), store_error, &channels, &tasks)?;
@@ -189,6 +192,7 @@ impl Control {
                 assembly.listeners,
                 pools.clone(),
                 admin.handle.shared_settings(),
+                loads,
             ),
             pools,
             pool_deps: assembly.pool_deps,
@@ -260,7 +264,7 @@ impl Control {
 
     /// Starts the tasks that watch the memory, the metrics and the configuration file.
     fn start_watches(&self, pools: &PoolSet, channels: &ConfigChannels, tasks: &Tasks) {
-        let ConfigChannels { active, drift, reloads } = channels;
+        let ConfigChannels { active, drift, reloads, .. } = channels;
         let ResourceLimits { memory, connection_limit, buffers } = self.limits.clone();
         let buffers = BufferWatch::new(buffers, self.listeners.workers.clone());
         tasks.spawn(memory.watch(active.subscribe(), connection_limit, buffers));
@@ -286,6 +290,7 @@ impl Control {
             store_error,
             reloads: self.file.as_ref().map(|_| channels.reloads.clone()),
             file_differs: channels.drift.clone(),
+            files: channels.files.clone(),
             ..backend
         };
         let api = AdminApi::start(Arc::new(backend)).map_err(StartError::Thread)?;

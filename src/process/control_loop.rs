@@ -70,7 +70,7 @@ impl ControlLoop {
     }
 
     /// Serves the remaining connections. One signal, even before the takeover, closes them as in a drain, a second one at once.
-    async fn serve_remaining(&self, sender: MigrationSender) {
+    async fn serve_remaining(&mut self, sender: MigrationSender) {
         let Self { changes, shutdown, stop, reload_socket, .. } = self;
         let was_signalled = !shutdown.lifecycle.phase.borrow().is_ready();
         let first_signal = || async {
@@ -93,6 +93,7 @@ impl ControlLoop {
             () = stop.cancelled() => {}
             () = changes.upgrader.serve_remaining(sender, api, lifecycle, first_signal()) => {}
             () = at_once => {}
+            never = changes.reloader.files.run() => match never {},
             () = shutdown.feed_watchdog(is_watched) => {}
         }
     }
@@ -117,7 +118,11 @@ impl ChangeLoop {
                 never = reloader.files.run() => match never {},
                 Some(request) = requests.recv() => Some(request),
                 stream = upgrader.accept() => {
-                    match upgrader.hand_over(stream, listeners, admin, &mut reloader.names, requests).await {
+                    let handed_over = tokio::select! {
+                        result = upgrader.hand_over(stream, listeners, admin, &mut reloader.names, requests) => result,
+                        never = reloader.files.run() => match never {},
+                    };
+                    match handed_over {
                         Ok(sender) => return sender,
                         Err(error) => tracing::warn!(%error, "the new process has failed; this one continues"),
                     }

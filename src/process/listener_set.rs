@@ -95,7 +95,7 @@ pub(crate) fn prepare(
             errors.push(error);
             None
         });
-        // Known files may be incomplete because they are being written. `watch::certificates` reads them once they are complete.
+        // Known files may be incomplete because they are being written. The watch has just loaded those that are complete.
         let known = before.iter().find(|open| open.settings.lists == settings.lists);
         let lists = known.map_or_else(
             || settings.lists.read(|path| System.read_long(path)),

@@ -25,6 +25,7 @@ pub(crate) const fn purpose(request: &MemberRequest) -> QueryPurpose {
         | MemberRequest::Reload(ReloadOrder::Check) => QueryPurpose::Look,
         MemberRequest::Status | MemberRequest::Closing => QueryPurpose::Progress,
         MemberRequest::Kick { .. }
+        | MemberRequest::LoadFiles
         | MemberRequest::CountBanned(_)
         | MemberRequest::Empty { .. }
         | MemberRequest::Level { .. }

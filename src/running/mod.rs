@@ -5,6 +5,7 @@
 //! - `pools` and `pool_set` hold the brokers. `own_sockets` removes brokers that are this instance itself, `families` their second
 //!   addresses. `outage` dates a pool without brokers.
 //! - `listeners` accept clients, and `contexts` connects them with the pools. `limits` and `memory` limit the instance.
+//!   `watched_files` has their changed files loaded.
 //! - `tier` has the members, `cluster_link` exchanges state with them, `member_queries` queries them, `job_exchange` publishes what the
 //!   closer does, `client_id_conflicts` looks there for duplicate client ids.
 //! - `orders` applies and stores operators' orders, `bans` applies bans. `phase` says whether the instance still serves.
@@ -32,3 +33,4 @@ pub(crate) mod pools;
 #[cfg(test)]
 pub(crate) mod test_setup;
 pub(crate) mod tier;
+pub(crate) mod watched_files;

@@ -214,3 +214,43 @@ async fn members_shows_an_instance_that_lets_other_clients_in() {
     wait_differs("a list on one host", true).await;
     assert!(site.run("members").await.contains("LISTENERS"));
 }
+
+/// Runs a command until it has no warning. On a very busy machine, its wait for a file may run out.
+async fn run_until_loaded(site: &Site, command: &str) {
+    let run = async || site.run(command).await;
+    wait::for_watched_file(command, run, |output| !output.contains("warning")).await;
+}
+
+#[tokio::test]
+async fn kick_and_reload_act_on_the_files_as_they_are_now() {
+    let keys = format!("{MTLS}\n{LISTS}");
+    let site = Site::start(&[&keys, &keys]).await;
+    let from = |index, source: &str| site.device(index, 8).from(source.parse().unwrap());
+    let mut stolen = login(&site.device(1, 7), "stolen").await.unwrap();
+    site.revoke(&[7]);
+    run_until_loaded(&site, "kick stolen").await;
+    for index in 0..2 {
+        assert!(login(&site.device(index, 7), "stolen").await.is_none(), "at lb-{index}");
+    }
+    stolen.closed().await.unwrap();
+    for (command, index, source) in [("kick nobody", 1, "127.7.0.1"), ("reload", 0, "127.7.0.2")] {
+        assert!(login(&from(index, source), "good").await.is_some());
+        site.write("deny", &format!("{source}\n"));
+        run_until_loaded(&site, command).await;
+        assert!(login(&from(index, source), "denied").await.is_none(), "{command}");
+    }
+}
+
+#[tokio::test]
+async fn kick_closes_and_warns_if_a_file_is_damaged_or_may_be_cut_off() {
+    let site = Site::start(&[&format!("{MTLS}\n{LISTS}")]).await;
+    let mut kicked = login(&site.device(0, 7), "kicked").await.unwrap();
+    site.write("crl", "<html>");
+    site.write("deny", "127.7.0.0/2");
+    let output = site.run("kick kicked").await;
+    for part in ["on lb-0: listener devices: a changed file cannot be used", "line feed"] {
+        assert!(output.contains(part), "{output}");
+    }
+    assert!(login(&site.device(0, 8), "good").await.is_some());
+    kicked.closed().await.unwrap();
+}

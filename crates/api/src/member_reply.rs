@@ -17,6 +17,16 @@ pub struct StatusReply {
     pub reloads: bool,
 }
 
+/// To `LoadFiles`: the changed files that are not in force, in words for operators. The fields are
+/// required, because an earlier release sends a [`StatusReply`] instead.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FilesReply {
+    /// Files that are still being written or read.
+    pub loading: Vec<String>,
+    /// Files with errors.
+    pub unusable: Vec<String>,
+}
+
 /// To the requests that close connections, or count them.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -23,6 +23,9 @@ use tidegate_wire::network::Network;
 pub enum MemberRequest {
     /// Its name, which shows that it responds.
     Status,
+    /// Load the changed files that decide who gets in. An earlier release takes this request for
+    /// `Status`, so nobody waits for its reply in vain.
+    LoadFiles,
     /// Its problems.
     Problems,
     /// Its jobs that close connections.
@@ -70,6 +73,7 @@ impl MemberRequest {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (_, route) = Route::parse(&Method::GET, path)?;
         Some(match route {
+            Route::Status if query == "load_files" => Self::LoadFiles,
             Route::Status => Self::Status,
             Route::Problems => Self::Problems,
             Route::Closing => Self::Closing,
@@ -104,6 +108,7 @@ impl MemberRequest {
     pub fn encode(&self) -> String {
         let target = match self {
             Self::Status => RequestTarget::new("status"),
+            Self::LoadFiles => RequestTarget::new("status").flag("load_files", true),
             Self::Problems => RequestTarget::new("problems"),
             Self::Closing => RequestTarget::new("closing"),
             Self::Clients(query) => clients_target(query),
@@ -208,6 +213,7 @@ mod tests {
     fn every_request_is_sent_as_the_target_of_its_route() {
         for target in [
             "/api/v1/status",
+            "/api/v1/status?load_files",
             "/api/v1/problems",
             "/api/v1/closing",
             "/api/v1/bans?cidr=10.1.0.0%2F16",

@@ -87,6 +87,9 @@ pub struct KickView {
     pub connections: u64,
     /// Their number on each member.
     pub members: Vec<MemberCountView>,
+    /// For `kick`: changed files that are not in force, so that the clients may get in again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The connections that one member closes.
@@ -170,7 +173,7 @@ pub async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) 
         members.push(MemberCountView { member, answered, connections });
     }
     let connections = members.iter().map(|member| member.connections).sum();
-    KickView { pool: None, connections, members }
+    KickView { connections, members, ..KickView::default() }
 }
 
 #[cfg(test)]

@@ -151,6 +151,17 @@ impl Store {
         self.digests.lock().keys().cloned().collect()
     }
 
+    /// Whether the files still have the content that they were loaded with. Nothing is parsed.
+    pub fn has_loaded(&self, files: &TlsFiles<'_>) -> bool {
+        for path in self.files() {
+            if files.list(&path).is_err() {
+                // Only the digest matters, which also records a failure.
+                drop(files.read_long(&path));
+            }
+        }
+        files.take_digests() == *self.digests.lock()
+    }
+
     /// Whether the files have changed.
     pub fn differs(&self, prepared: &PreparedIdentity) -> bool {
         *self.digests.lock() != prepared.digests

@@ -8,7 +8,7 @@ mod ports;
 pub(crate) mod views;
 
 use super::history::MetricHistory;
-use super::{AdminBackend, PendingSave, WalkingBackend};
+use super::{AdminBackend, PendingFiles, PendingSave, WalkingBackend};
 use crate::closing::Closer;
 use crate::release::{self, VERSION};
 use crate::running::active_config::{ConfigDrift, ConfigReceiver, ReloadRequest};
@@ -18,6 +18,7 @@ use crate::running::phase::{InstancePhase, PhaseReceiver};
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::RunningPool;
 use crate::running::tier::Tier;
+use crate::running::watched_files::FileWatchHandle;
 use crate::running::{bans, member_queries, orders};
 use clients::LiveClients;
 use parking_lot::Mutex;
@@ -48,7 +49,7 @@ use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::guards::{GuardDifferences, GuardDigest};
-use tidegate_tier::members::view::{ClusterView, MemberState};
+use tidegate_tier::members::view::{ClusterView, Member, MemberState};
 use tidegate_tier::orders::resolve::{HostDecision, OrderRequest};
 use tidegate_tier::orders::{EndpointOrder, EndpointOverride};
 use tidegate_tier::problems::facts::MemberFacts;
@@ -73,6 +74,7 @@ pub(crate) struct InstanceBackend {
     /// `None`: there is no file to reload.
     pub(crate) reloads: Option<mpsc::Sender<ReloadRequest>>,
     pub(crate) file_differs: ConfigDrift,
+    pub(crate) files: FileWatchHandle,
     pub(crate) clients: LiveClients,
     pub(crate) closer: Arc<Closer>,
     pub(crate) connection_limit: Arc<ConnectionLimit>,
@@ -365,6 +367,16 @@ impl AdminBackend for InstanceBackend {
 
     fn set_log(&self, level: &str, module: Option<&str>) -> Result<(), LogLevelError> {
         log::set_level(level, module)
+    }
+
+    fn has_guards(&self) -> bool {
+        let view = self.view();
+        let others = view.iter().flat_map(|view| view.counting()).filter_map(Member::guards);
+        others.chain(self.listeners.guards()).any(GuardDigest::is_any)
+    }
+
+    fn load_files(&self) -> PendingFiles {
+        Box::pin(self.files.clone().load())
     }
 
     fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>> {

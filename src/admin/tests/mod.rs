@@ -359,6 +359,14 @@ impl AdminBackend for FakeBackend {
         Ok(())
     }
 
+    fn has_guards(&self) -> bool {
+        false
+    }
+
+    fn load_files(&self) -> PendingFiles {
+        unreachable!("it has no guards")
+    }
+
     fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>> {
         let (sender, view) = oneshot::channel();
         let good = self.ready.load(Ordering::SeqCst);

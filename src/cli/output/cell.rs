@@ -88,6 +88,10 @@ pub(super) fn by_address(value: &impl Display) -> (bool, Option<SocketAddr>, Str
     (addr.is_none(), addr, text)
 }
 
+pub(super) fn warning_lines(warnings: &[String]) -> String {
+    warnings.iter().flat_map(|warning| ["warning: ".to_owned(), plain(warning) + "\n"]).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

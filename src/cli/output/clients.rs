@@ -1,6 +1,6 @@
 //! Formats live connections and events: a table of many, or a detailed report on one client.
 
-use super::cell::{by_address, bytes, listed, optional, plain, span};
+use super::cell::{by_address, bytes, listed, optional, plain, span, warning_lines};
 use super::columns::{Columns, Width};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -251,7 +251,7 @@ fn line(out: &mut String, name: &str, what: &str) {
 
 /// `tidegate kick`: the number of closed connections, and the members that did not reply.
 pub(crate) fn kick_lines(response: &KickView) -> String {
-    closed_lines(response.connections, &response.members)
+    closed_lines(response.connections, &response.members) + &warning_lines(&response.warnings)
 }
 
 pub(super) fn closed_lines(count: u64, members: &[MemberCountView]) -> String {

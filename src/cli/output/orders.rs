@@ -1,6 +1,6 @@
 //! The output of the commands about operators' orders and bans.
 
-use super::cell::{by_address, listed, optional, plain, span};
+use super::cell::{by_address, listed, optional, plain, span, warning_lines};
 use super::clients::closed_lines;
 use super::columns::{Columns, Width};
 use std::fmt::Write as _;
@@ -105,10 +105,6 @@ pub(crate) fn drain_lines(response: &OrderView) -> String {
 /// `tidegate empty`: the lines of a drain, and how many connections are being closed.
 pub(crate) fn empty_lines(response: &OrderView) -> String {
     drain_lines(response) + &closed_lines(response.connections.unwrap_or(0), &response.members)
-}
-
-pub(super) fn warning_lines(warnings: &[String]) -> String {
-    warnings.iter().flat_map(|warning| ["warning: ".to_owned(), plain(warning) + "\n"]).collect()
 }
 
 /// Warns that an order is active but was not saved for the next start.

@@ -1,9 +1,10 @@
 //! The output of the commands about an instance, its pools and members.
 
-use super::cell::{age, by_address, milliseconds, optional, plain, rate, rounded, span, yes_no};
+use super::cell::{
+    age, by_address, milliseconds, optional, plain, rate, rounded, span, warning_lines, yes_no,
+};
 use super::columns::{Columns, TableStyle, Width, labelled};
 use super::levelling::{fallback, uneven};
-use super::orders::warning_lines;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use tidegate_api::closing::JobView;
@@ -205,7 +206,7 @@ fn problem_lines(problem: &ProblemView) -> String {
 pub(crate) fn reload_lines(response: &ReloadView) -> String {
     let heading = match (response.taken, response.changes.is_empty()) {
         (true, true) => {
-            "reloaded; files of certificates and keys were read again, nothing else was new"
+            "reloaded; certificates, keys and address lists were read again, nothing else was new"
         }
         (true, false) => "reloaded; it has changed:",
         (false, true) => "nothing would change",

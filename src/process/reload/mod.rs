@@ -87,14 +87,17 @@ impl Reloader {
         let Some(path) = self.path.clone() else {
             return refused(vec!["there is no configuration file".to_owned()]);
         };
+        let mut warnings = match order {
+            ReloadOrder::Take => self.files.load_lists().await,
+            ReloadOrder::Check => Vec::new(),
+        };
         let (active, workers) = (listeners.active.load_full(), listeners.worker_slots.len());
         let name_sockets = self.names.sockets().to_vec();
         let prepared =
             transaction::prepare(path, Arc::clone(&running), active, name_sockets, workers).await;
-        let warnings = prepared
-            .as_ref()
-            .map(|prepared| self.removed_pool_warnings(prepared))
-            .unwrap_or_default();
+        if let Ok(prepared) = &prepared {
+            warnings.extend(self.removed_pool_warnings(prepared));
+        }
         let with_warnings = |mut view: ReloadView| {
             view.warnings.extend(warnings);
             view

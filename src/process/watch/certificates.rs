@@ -96,6 +96,30 @@ impl FileOwner {
         all
     }
 
+    /// Whether the files decide which clients get in.
+    pub(super) fn is_guard(&self) -> bool {
+        match self {
+            Self::Listener(store, _) => store.client_digest().is_some(),
+            Self::List(..) => true,
+            Self::Pool(_) | Self::Token(..) => false,
+        }
+    }
+
+    /// Spares a command the wait for files that only seem changed, as they do after a start or a
+    /// reload. Blocks.
+    pub(super) fn skip_if_loaded(&self, state: &mut FileState) {
+        match self {
+            Self::Listener(store, _) => {
+                state.skip_if(store.files(), || store.has_loaded(&files(&System)))
+            }
+            Self::List(access_list, which, path) => state.skip_if(vec![path.clone()], || {
+                let read = read_list(path, |path| System.read_long(path));
+                read.is_ok_and(|addresses| addresses == *access_list.lists().get(*which))
+            }),
+            Self::Pool(_) | Self::Token(..) => {}
+        }
+    }
+
     /// Reads the files if they have changed and are complete. Blocks.
     pub(super) fn check(&self, whose: &str, state: FileState) -> (FileState, Option<FileUpdate>) {
         match self {
@@ -145,6 +169,17 @@ impl FileOwner {
         );
         self.set_mistakes(1)
     }
+}
+
+/// Why files for which a command has waited are not in force yet.
+pub(super) fn why_not_loaded(state: &FileState) -> String {
+    if state.awaited_quiet() == Some(QUIET_INCOMPLETE_LIST) {
+        let seconds = QUIET_INCOMPLETE_LIST.as_secs();
+        return format!(
+            "the file does not end with a line feed, so it may be cut off and is only loaded after {seconds} s"
+        );
+    }
+    "a file is not loaded yet, because it is still being written or read".to_owned()
 }
 
 fn check_listener(

@@ -1,18 +1,22 @@
-//! Decides when the files of listeners, pools and the admin API are checked.
+//! Decides when the files of listeners, pools and the admin API are checked: at intervals, and at
+//! once for `kick` and `reload`, which act on the files as they are now.
 //!
 //! Each owner of files has its own checks, on threads that may hang, so a slow file delays no other
 //! owner. Results are only applied while [`FileWatch::run`] is polled, and thus never between the
 //! moments at which a reload reads the same files and applies them.
 
-use super::certificates::{FileOwner, FileOwners, FileUpdate};
+use super::certificates::{FileOwner, FileOwners, FileUpdate, why_not_loaded};
 use super::settled::FileState;
 use crate::admin::SharedSettings;
 use crate::running::listeners::ActiveListeners;
 use crate::running::pool_set::PoolSet;
+use crate::running::watched_files::{ANSWER_TIME, LoadRequests};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
+use tidegate_api::member_reply::FilesReply;
 use tidegate_runtime::timers::sleep_about;
+use tokio::sync::oneshot;
 use tokio::task::{self, JoinError, JoinSet};
 use tokio::time::Instant;
 
@@ -29,6 +33,12 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// If reading takes longer, the file system hangs.
 const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// A list settles in 2 s, and the operator waits 4 s for the whole reload.
+const RELOAD_WAIT_MAX: Duration = Duration::from_millis(2600);
+
+/// Most files that an answer names of each kind, so that it fits into a reply to another member.
+const NAMED_MAX: usize = 8;
+
 pub(crate) struct FileWatch {
     listeners: ActiveListeners,
     pools: PoolSet,
@@ -38,6 +48,38 @@ pub(crate) struct FileWatch {
     checks: JoinSet<CheckResult>,
     poll_at: Instant,
     recheck_at: Option<Instant>,
+    requests: LoadRequests,
+    commands: Vec<WaitingCommand>,
+}
+
+/// A command that waits until the files of some owners are in force as they were `since`.
+struct WaitingCommand {
+    owners: Vec<String>,
+    since: Instant,
+    until: Instant,
+    reply: oneshot::Sender<FilesReply>,
+}
+
+impl WaitingCommand {
+    fn needs(&self, whose: &String, watched: &WatchedFiles) -> bool {
+        watched.current_at < Some(self.since) && self.owners.binary_search(whose).is_ok()
+    }
+
+    fn answer(self, watched: &BTreeMap<String, WatchedFiles>) {
+        let mut reply = FilesReply::default();
+        for (whose, watched) in self.owners.iter().filter_map(|whose| watched.get_key_value(whose))
+        {
+            if self.needs(whose, watched) {
+                reply.loading.push(format!("{whose}: {}", why_not_loaded(&watched.state)));
+            } else if let Some(mistake) = watched.state.mistake() {
+                reply.unusable.push(format!("{whose}: a changed file cannot be used: {mistake}"));
+            }
+        }
+        reply.loading.truncate(NAMED_MAX);
+        reply.unusable.truncate(NAMED_MAX);
+        // The requester may have left.
+        self.reply.send(reply).ok();
+    }
 }
 
 type CheckResult = (FileState, Option<FileUpdate>);
@@ -67,7 +109,12 @@ impl WatchedFiles {
 }
 
 impl FileWatch {
-    pub(crate) fn new(listeners: ActiveListeners, pools: PoolSet, admin: SharedSettings) -> Self {
+    pub(crate) fn new(
+        listeners: ActiveListeners,
+        pools: PoolSet,
+        admin: SharedSettings,
+        requests: LoadRequests,
+    ) -> Self {
         Self {
             listeners,
             pools,
@@ -76,6 +123,8 @@ impl FileWatch {
             checks: JoinSet::new(),
             poll_at: Instant::now() + POLL_INTERVAL,
             recheck_at: None,
+            requests,
+            commands: Vec::new(),
         }
     }
 
@@ -85,6 +134,7 @@ impl FileWatch {
         self.checks = JoinSet::new();
         for watched in self.watched.values_mut() {
             watched.running = None;
+            watched.state.record_reload();
         }
     }
 
@@ -95,10 +145,25 @@ impl FileWatch {
         }
     }
 
+    /// Loads the changed address lists before a reload, which reads all other files itself. Returns
+    /// warnings about the lists that are not complete in time.
+    pub(crate) async fn load_lists(&mut self) -> Vec<String> {
+        let (reply, mut answer) = oneshot::channel();
+        self.add_command(|owner| matches!(owner, FileOwner::List(..)), RELOAD_WAIT_MAX, reply);
+        self.answer_commands();
+        loop {
+            if let Ok(reply) = answer.try_recv() {
+                return reply.loading;
+            }
+            self.step().await;
+        }
+    }
+
     async fn step(&mut self) {
         let wake_at = self.recheck_at.map_or(self.poll_at, |at| at.min(self.poll_at));
         tokio::select! {
             Some(result) = self.checks.join_next_with_id() => self.finish(result),
+            Some(reply) = self.requests.recv() => self.add_command(FileOwner::is_guard, ANSWER_TIME, reply),
             () = sleep_about(wake_at.duration_since(Instant::now())) => {
                 let is_poll = wake_at == self.poll_at;
                 if is_poll {
@@ -108,27 +173,60 @@ impl FileWatch {
                 self.start_checks(is_poll);
             }
         }
+        self.answer_commands();
+    }
+
+    fn add_command(
+        &mut self,
+        is_needed: fn(&FileOwner) -> bool,
+        wait_max: Duration,
+        reply: oneshot::Sender<FilesReply>,
+    ) {
+        let owners = self.owners().into_iter().filter(|(_, owner)| is_needed(owner));
+        let owners = owners.map(|(whose, _)| whose).collect();
+        let since = Instant::now();
+        self.commands.push(WaitingCommand { owners, since, until: since + wait_max, reply });
+        self.start_checks(false);
+    }
+
+    fn answer_commands(&mut self) {
+        let now = Instant::now();
+        let due = self.commands.extract_if(.., |command| {
+            now >= command.until
+                || !self.watched.iter().any(|(whose, one)| command.needs(whose, one))
+        });
+        due.for_each(|command| command.answer(&self.watched));
+        if !self.commands.is_empty() {
+            self.recheck_at.get_or_insert(now + RECHECK_INTERVAL);
+        }
     }
 
     fn owners(&self) -> FileOwners {
         FileOwner::all(&self.listeners, &self.pools.load().current, &self.admin.load())
     }
 
-    /// `is_poll`: also for the files of which no change is known.
+    /// `is_poll`: also for the files of which no change is known, and for which no command waits.
     fn start_checks(&mut self, is_poll: bool) {
         let owners = self.owners();
         self.watched.retain(|whose, _| owners.contains_key(whose));
         for (whose, owner) in owners {
             let watched = self.watched.entry(whose.clone()).or_default();
+            let is_awaited = self.commands.iter().any(|command| command.needs(&whose, watched));
             if let Some(running) = &mut watched.running {
                 if running.hangs.is_none() && running.since.elapsed() > HANG_TIMEOUT {
                     running.hangs = Some(owner.report_hang(&whose));
                 }
-            } else if watched.state.is_pending() || (is_poll && watched.has_paused()) {
+            } else if is_awaited || watched.state.is_pending() || (is_poll && watched.has_paused())
+            {
                 let since = Instant::now();
-                let state = watched.state.clone();
+                let mut state = watched.state.clone();
                 let checked = owner.clone();
-                let task = self.checks.spawn_blocking(move || checked.check(&whose, state));
+                let task = self.checks.spawn_blocking(move || {
+                    if is_awaited {
+                        checked.skip_if_loaded(&mut state);
+                    }
+                    checked.check(&whose, state)
+                });
                 watched.running = Some(RunningCheck { task: task.id(), since, owner, hangs: None });
             }
         }

@@ -18,6 +18,8 @@ const LONG_AGO: Duration = Duration::from_secs(60 * 60);
 pub(crate) struct FileState {
     stamps: Stamps,
     pending: Option<PendingChange>,
+    /// The stamps of files whose content is known to differ from that in force.
+    differing: Stamps,
     mistakes: Vec<String>,
     is_logged: bool,
 }
@@ -30,6 +32,8 @@ struct PendingChange {
     since: Instant,
     /// The time of the first change.
     begun: Instant,
+    /// For how long the files have to stay the same.
+    quiet: Duration,
 }
 
 type Stamps = BTreeMap<PathBuf, Option<MetadataStamp>>;
@@ -48,6 +52,37 @@ impl FileState {
         self.stamps.len()
     }
 
+    /// For how long changed files have to stay the same before they are read.
+    pub(super) fn awaited_quiet(&self) -> Option<Duration> {
+        self.pending.as_ref().map(|pending| pending.quiet)
+    }
+
+    /// The first reason why the files could not be used when they were last read.
+    pub(super) fn mistake(&self) -> Option<&str> {
+        self.mistakes.first().map(String::as_str)
+    }
+
+    /// A reload has accepted the files.
+    pub(super) fn record_reload(&mut self) {
+        self.mistakes.clear();
+        self.differing.clear();
+        self.is_logged = false;
+    }
+
+    /// Takes files with new metadata as read if their content `is_loaded` already.
+    pub(super) fn skip_if(&mut self, files: Vec<PathBuf>, is_loaded: impl FnOnce() -> bool) {
+        let stamps = stamps_of(files);
+        // Only reading the files ends the report of a mistake.
+        if stamps == self.stamps || stamps == self.differing || !self.mistakes.is_empty() {
+            return;
+        }
+        if is_loaded() {
+            self.stamps = stamps;
+        } else {
+            self.differing = stamps;
+        }
+    }
+
     /// Reads the files if they have changed and then stayed the same for `quiet`, or if they had errors that were not logged yet. The
     /// argument of `read`: whether the files may still be written.
     pub(crate) fn check(
@@ -57,8 +92,9 @@ impl FileState {
         quiet: impl FnOnce() -> Duration,
         read: impl FnOnce(bool) -> Vec<String>,
     ) -> Self {
-        let stamps: Stamps = files.into_iter().map(|path| (path.clone(), stamp(&path))).collect();
-        let is_first = self.stamps.is_empty() && self.pending.is_none();
+        let stamps = stamps_of(files);
+        let is_first =
+            self.stamps.is_empty() && self.pending.is_none() && self.differing.is_empty();
         if is_first && are_old(&stamps, system_clock()()) {
             self.stamps.clone_from(&stamps);
         }
@@ -70,9 +106,10 @@ impl FileState {
             let begun = pending.as_ref().map_or(now, |pending| pending.begun);
             let since = pending.filter(|pending| pending.stamps == stamps);
             let since = since.map_or(now, |pending| pending.since);
-            is_being_written = now - since < quiet();
+            let quiet = quiet();
+            is_being_written = now - since < quiet;
             if is_being_written && now - begun < TIMEOUT {
-                let pending = PendingChange { stamps, since, begun };
+                let pending = PendingChange { stamps, since, begun, quiet };
                 self.pending = Some(pending);
                 return self;
             }
@@ -85,8 +122,12 @@ impl FileState {
         if persists && !self.is_logged {
             log_mistakes(whose, &mistakes);
         }
-        Self { stamps, pending: None, mistakes, is_logged: persists }
+        Self { stamps, mistakes, is_logged: persists, ..Self::default() }
     }
+}
+
+fn stamps_of(files: Vec<PathBuf>) -> Stamps {
+    files.into_iter().map(|path| (path.clone(), stamp(&path))).collect()
 }
 
 /// `now`: since the Unix epoch.
@@ -133,6 +174,17 @@ mod tests {
         }
         std::fs::remove_file(path).unwrap();
         assert_eq!(reads, [(2, false), (40, true)]);
+    }
+
+    #[test]
+    fn nobody_waits_for_files_whose_content_is_loaded() {
+        for is_loaded in [true, false] {
+            let mut state = FileState::default();
+            state.skip_if(vec![PathBuf::new()], || is_loaded);
+            state.skip_if(vec![PathBuf::new()], || panic!("compared twice"));
+            let state = state.check("nobody", vec![PathBuf::new()], || TIMEOUT, |_| panic!("read"));
+            assert_eq!(state.is_pending(), !is_loaded);
+        }
     }
 
     #[test]

@@ -32,6 +32,16 @@ pub struct AddressLists {
     deny: Arc<AddressSet>,
 }
 
+impl AddressLists {
+    /// The addresses in one of the lists.
+    pub fn get(&self, kind: ListKind) -> &AddressSet {
+        match kind {
+            ListKind::Allow => &self.allow,
+            ListKind::Deny => &self.deny,
+        }
+    }
+}
+
 /// One of the two lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListKind {

@@ -8,7 +8,7 @@ use std::ops::Sub;
 use tidegate_wire::network::{Network, NetworkBounds};
 
 /// A set of networks. The default is empty, and lookups in it cost nothing.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AddressSet {
     v4: Ranges<u32>,
     /// IPv6 networks by the upper half of their addresses, which halves the memory and the time to read it.
@@ -85,7 +85,7 @@ fn upper_half(bits: u128) -> u64 {
     u64::try_from(bits >> 64).unwrap_or(u64::MAX)
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Ranges<T> {
     /// First and last number of each, ascending.
     ends: Box<[(T, T)]>,

@@ -1,0 +1,45 @@
+//! The admin API's side of the watch on files. `process::watch` runs the other side.
+
+use std::time::Duration;
+use tidegate_api::member_reply::FilesReply;
+use tokio::sync::{mpsc, oneshot};
+
+/// The watch answers a request within this time, also if files are still loading. Another member
+/// would not wait for the whole time that a list takes to settle, so it asks again.
+pub(crate) const ANSWER_TIME: Duration = Duration::from_millis(400);
+
+/// As many as the admin API and the other members may have under way.
+const REQUESTS_MAX: usize = 256;
+
+/// Requests to load changed files, each as the place for its answer.
+pub(crate) type LoadRequests = mpsc::Receiver<oneshot::Sender<FilesReply>>;
+
+#[derive(Clone)]
+pub(crate) struct FileWatchHandle {
+    requests: mpsc::Sender<oneshot::Sender<FilesReply>>,
+}
+
+impl FileWatchHandle {
+    pub(crate) fn new() -> (Self, LoadRequests) {
+        let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
+        (Self { requests }, receiver)
+    }
+
+    /// Has the changed client CAs, revocation lists and address lists loaded, and reports those that
+    /// are not in force afterwards.
+    pub(crate) async fn load(self) -> FilesReply {
+        let (reply, answer) = oneshot::channel();
+        let asking = async {
+            self.requests.send(reply).await.ok()?;
+            answer.await.ok()
+        };
+        match tokio::time::timeout(2 * ANSWER_TIME, asking).await {
+            // Without a watch, the process is ending.
+            Ok(answer) => answer.unwrap_or_default(),
+            Err(_elapsed) => FilesReply {
+                loading: vec!["the instance is busy, probably with a reload".to_owned()],
+                unusable: Vec::new(),
+            },
+        }
+    }
+}
