@@ -1,6 +1,7 @@
 //! Writes the access log.
 
-use super::connection::{Connection, Details, FailedAttempt, TlsVersion};
+use super::connection::Connection;
+use super::details::{Details, FailedAttempt, TlsVersion};
 use super::end::ConnectionEnd;
 use super::identity::NameField;
 use std::fmt;

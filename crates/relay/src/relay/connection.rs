@@ -1,14 +1,12 @@
 //! The part of a connection that other threads can see, and how they send it requests.
 
+use super::details::{ConnectionOrigin, Details};
 use super::host_watch::HostWatch;
-use super::identity::{ClientNames, NameField};
 use super::worker_clock::WorkerClock;
 use crate::reactor::Side;
 use crate::reactor::readiness::SocketReadiness;
 use crate::reactor::waker::Waker;
-use crate::wills::Wills;
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::atomic::{
     AtomicBool, AtomicU8, AtomicU32,
@@ -17,17 +15,8 @@ use std::sync::atomic::{
 use std::sync::{Arc, OnceLock};
 use std::task::Wake;
 use std::time::{Duration, Instant};
-use tidegate_api::client_query::ID_BYTES;
-use tidegate_brokers::pool::{PickContext, PickReason};
-use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::metrics::Tally;
-use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::event::ConnectFailure;
-use tidegate_tier::rules::ClientFacts;
-use tidegate_tier::wills::{ClientKeys, Tenant, TenantNames, WillKey};
-use tidegate_wire::mqtt::{Connect, Will};
-use tidegate_wire::websocket::CloseCode;
 
 /// Check for what no read reports: a failed side that is not being read, or a slow peer.
 const CHECK: u8 = 1;
@@ -41,19 +30,6 @@ const MIGRATE: u8 = 8;
 const PING: u8 = 16;
 /// Serve the [`HostWatch`].
 const HOST: u8 = 32;
-
-/// The listener and the pool of a connection, and how that pool was selected.
-#[derive(Debug, Default)]
-pub struct ConnectionOrigin {
-    /// The listener's name.
-    pub listener: String,
-    /// The pool's name.
-    pub pool: String,
-    /// The rule of the listener that selected the pool.
-    pub rule: Option<String>,
-    /// The client's original pool, if this one serves it as a fallback.
-    pub instead_of: Option<String>,
-}
 
 /// The shared state of a connection. Its sockets belong to the session.
 #[derive(Debug)]
@@ -82,263 +58,6 @@ pub(super) struct Connection {
     pub(super) from_client: Tally,
     pub(super) to_client: Tally,
     details: Mutex<Details>,
-}
-
-/// What is learned about a connection over time. Locked when the connection changes state, never per message.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Details {
-    /// The client's address as reported by a balancer, in a PROXY header or a forwarding header.
-    pub(super) told_client: Option<Box<SocketAddr>>,
-    pub(super) client_id: Option<Box<str>>,
-    /// The broker has chosen the client id.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_name_assigned: bool,
-    /// MQTT protocol level.
-    pub(super) level: Option<u8>,
-    #[serde(default)]
-    pub(super) session_and_will: SessionAndWill,
-    /// For a client that has a will, or may end the hold of one.
-    #[serde(flatten)]
-    pub(super) will: Option<Box<WillRecord>>,
-    /// An earlier release accepted it, and recorded neither its will's topic nor its subscriptions.
-    #[serde(default = "is_from_earlier_release")]
-    pub(super) is_will_unknown: bool,
-    /// It may have subscribed to a share group.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_sharing: bool,
-    #[serde(skip)]
-    pub(super) tls: Option<TlsVersion>,
-    pub(super) identity: ClientNames,
-    pub(super) endpoint: Option<EndpointId>,
-    /// Before that, the broker for whose answer it has been waiting for a while.
-    #[serde(skip)]
-    pub(super) awaited: Option<Box<AwaitedBroker>>,
-    pub(super) why: Option<PickReason>,
-    /// The load of the endpoints at that time.
-    pub(super) scene: PickContext,
-    /// Endpoints that failed the client before. Only the last ones if there were many.
-    #[expect(
-        clippy::box_collection,
-        reason = "half the size of a boxed slice, in every connection"
-    )]
-    pub(super) tried: Option<Box<Vec<FailedAttempt>>>,
-    /// From the CONNECT to the CONNACK, in milliseconds.
-    pub(super) join_ms: u32,
-    pub(super) keep_alive_s: u16,
-    pub(super) attempts: u16,
-    /// The code of the CONNACK that refused it.
-    pub(super) connack: Option<u8>,
-    /// The close code of its WebSocket.
-    #[serde(skip)]
-    pub(super) close_code: Option<CloseCode>,
-    /// Another thread has ordered to close it for this reason.
-    #[serde(skip)]
-    order: Option<CloseReason>,
-}
-
-const fn is_from_earlier_release() -> bool {
-    true
-}
-
-/// A broker that has not answered a client yet.
-#[derive(Clone, Debug)]
-pub(super) struct AwaitedBroker {
-    pub(super) endpoint: EndpointId,
-    /// The pool is not final: the client may still go to a fallback.
-    pub(super) origin: Arc<ConnectionOrigin>,
-}
-
-/// What a hold needs to know about a client.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct WillRecord {
-    /// `None`: a later CONNECT would not show that it is the same client, because it has no client id, or uses enhanced authentication.
-    #[serde(rename = "will_key")]
-    pub(super) login: Option<WillKey>,
-    /// Required, so that a connection from an earlier release has no record and is not held.
-    #[serde(rename = "will_topic", deserialize_with = "Option::deserialize")]
-    pub(super) topic: Option<WillTopic>,
-    /// It has found a hold, so it replaces no other client with the same will topic.
-    #[serde(rename = "will_is_known", default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_known: bool,
-    /// It has sent a SUBSCRIBE, or resumed a session. An earlier release did not record that.
-    #[serde(default = "is_from_earlier_release")]
-    pub(super) may_have_subscribed: bool,
-}
-
-/// Where a client's will would be published.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct WillTopic {
-    key: WillKey,
-    /// Truncated like a client id. A reload may add exceptions for it.
-    pub(super) text: Box<str>,
-    pub(super) is_retained: bool,
-    /// Whatever its session expiry is: Mosquitto also delays the will of a session that has ended.
-    pub(super) has_delay: bool,
-}
-
-impl WillTopic {
-    pub(super) fn of(will: &Will<'_>) -> Self {
-        Self {
-            key: WillKey::of_topic(will.topic),
-            text: displayed_id(will.topic),
-            is_retained: will.retain,
-            has_delay: will.properties.will_delay_interval() > Some(0),
-        }
-    }
-}
-
-/// One byte, because every connection stores it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TlsVersion {
-    V12,
-    V13,
-}
-
-impl TlsVersion {
-    /// `name`: as the PROXY protocol writes it. There are no others.
-    pub(super) fn of(name: &str) -> Self {
-        if name == Self::V12.name() { Self::V12 } else { Self::V13 }
-    }
-
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::V12 => "TLSv1.2",
-            Self::V13 => "TLSv1.3",
-        }
-    }
-}
-
-/// Whether a client has a persistent session and a will. Packed into one number, because every connection stores it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(super) struct SessionAndWill(u32);
-
-impl SessionAndWill {
-    const SESSION: u32 = 1 << 31;
-
-    pub(super) fn new(keeps_session: bool, will_delay_s: Option<u32>) -> Self {
-        // 0 stands for no will. The longest delays are 68 years.
-        let will = will_delay_s.map_or(0, |delay_s| delay_s.min(Self::SESSION - 2) + 1);
-        Self(if keeps_session { will | Self::SESSION } else { will })
-    }
-
-    /// Whether the session outlives the connection.
-    pub(super) const fn has_session(self) -> bool {
-        self.0 & Self::SESSION != 0
-    }
-
-    /// Seconds from the loss of the connection until the broker publishes the will. `None`: there is no will.
-    pub(super) fn will_delay_s(self) -> Option<u32> {
-        (self.0 & !Self::SESSION).checked_sub(1)
-    }
-}
-
-/// An endpoint that failed a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailedAttempt {
-    /// The endpoint.
-    pub endpoint: EndpointId,
-    /// The kind of failure.
-    pub failure: ConnectFailure,
-}
-
-impl Details {
-    /// The client's address; `peer` is the other end of its socket.
-    pub(super) fn client(&self, peer: SocketAddr) -> SocketAddr {
-        self.told_client.as_deref().copied().unwrap_or(peer)
-    }
-
-    /// The facts that the rules of a listener match on; `peer` is the other end of its socket.
-    pub(super) fn facts(&self, peer: SocketAddr) -> ClientFacts<'_> {
-        ClientFacts {
-            client_id: self.client_id.as_deref().filter(|_| !self.is_name_assigned),
-            username: self.identity.get(NameField::User),
-            cn: self.identity.get(NameField::Certificate),
-            sni: self.identity.get(NameField::Server),
-            address: self.client(peer),
-            is_mqtt: self.level.is_some(),
-        }
-    }
-
-    /// `None` before the CONNECT, and for other protocols.
-    pub(super) fn class(&self) -> Option<ClientClass> {
-        let class = ClientClass::new(
-            self.level?,
-            self.session_and_will.has_session(),
-            self.session_and_will.will_delay_s(),
-        );
-        Some(if self.is_will_unknown { class.with_unknown_will() } else { class })
-    }
-
-    /// What the client is recognised by when it comes back.
-    pub(super) fn keys(&self, origin: &ConnectionOrigin) -> ClientKeys {
-        let names = TenantNames {
-            user: self.identity.get(NameField::User),
-            certificate: self.identity.get(NameField::Certificate),
-            server: self.identity.get(NameField::Server),
-            pool: origin.instead_of.as_ref().unwrap_or(&origin.pool),
-        };
-        ClientKeys {
-            id: self.client_id.as_deref().and_then(WillKey::of_id),
-            login: self.will.as_ref().and_then(|will| will.login),
-            topic: self.will.as_ref().and_then(|will| Some(will.topic.as_ref()?.key)),
-            tenant: Some(Tenant::of(names)),
-        }
-    }
-
-    /// The keys of the holds that it may end, once a broker has accepted it.
-    pub(super) fn comeback_keys(&self, origin: &ConnectionOrigin) -> ClientKeys {
-        let (keys, is_known) =
-            (self.keys(origin), self.will.as_ref().is_some_and(|will| will.is_known));
-        ClientKeys { topic: keys.topic.filter(|_| !is_known), ..keys }
-    }
-
-    /// See [`WillRecord::is_known`].
-    pub(super) fn set_known(&mut self) {
-        if let Some(will) = &mut self.will {
-            will.is_known = true;
-        }
-    }
-
-    /// See [`WillRecord::may_have_subscribed`].
-    pub(super) fn set_subscribed(&mut self) {
-        if let Some(will) = &mut self.will {
-            will.may_have_subscribed = true;
-        }
-    }
-
-    pub(super) fn record_connect(&mut self, connect: &Connect<'_>) {
-        self.set_client_id(connect.client_id);
-        self.level = Some(connect.level());
-        self.keep_alive_s = connect.keep_alive;
-        self.session_and_will =
-            SessionAndWill::new(connect.keeps_session(), connect.will_delay_s());
-        if let Some(user) = connect.username {
-            self.identity.set(NameField::User, &String::from_utf8_lossy(user));
-        }
-    }
-
-    /// Adds the [`WillRecord`], if a hold may need it.
-    pub(super) fn record_will(&mut self, connect: &Connect<'_>, wills: &Wills) {
-        if connect.will.is_none() && !wills.is_any() {
-            return;
-        }
-        let Connect { client_id, username, password, .. } = *connect;
-        let common_name = self.identity.get(NameField::Certificate).map(str::as_bytes);
-        let is_identified =
-            !client_id.is_empty() && !connect.properties.has_authentication_method();
-        self.will = Some(Box::new(WillRecord {
-            login: is_identified
-                .then(|| WillKey::of([Some(client_id), username, password, common_name])),
-            topic: connect.will.as_ref().map(WillTopic::of),
-            is_known: false,
-            may_have_subscribed: false,
-        }));
-    }
-
-    pub(super) fn set_client_id(&mut self, client_id: &[u8]) {
-        self.client_id = Some(displayed_id(client_id));
-    }
 }
 
 impl Connection {
@@ -548,19 +267,6 @@ impl Wake for Connection {
     }
 }
 
-/// A client id for display: at most [`ID_BYTES`], with invalid UTF-8 replaced.
-fn displayed_id(client_id: &[u8]) -> Box<str> {
-    let Some(kept) = client_id.get(..ID_BYTES) else {
-        return String::from_utf8_lossy(client_id).into();
-    };
-    // Leave out a character that was cut in half.
-    let halved = match std::str::from_utf8(kept) {
-        Err(error) if error.error_len().is_none() => kept.len() - error.valid_up_to(),
-        _ => 0,
-    };
-    String::from_utf8_lossy(&kept[..ID_BYTES - halved]).into()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -578,22 +284,5 @@ mod tests {
         after.restore_details(&before.details());
         assert!(after.order_close(CloseReason::Drained));
         assert_eq!(after.order(), Some(CloseReason::Drained));
-    }
-
-    #[test]
-    fn a_displayed_client_id_is_valid_utf8_and_truncated() {
-        let umlauts = "\u{fc}".repeat(200);
-        let odd = [b"x", umlauts.as_bytes()].concat();
-        for (client_id, expected) in [
-            (&b""[..], String::new()),
-            (b"meter", "meter".into()),
-            (b"a\xffb", "a\u{fffd}b".into()),
-            (b"half \xc3", "half \u{fffd}".into()),
-            (umlauts.as_bytes(), "\u{fc}".repeat(128)),
-            (&odd, format!("x{}", "\u{fc}".repeat(127))),
-            (&[b'y'; 300], "y".repeat(256)),
-        ] {
-            assert_eq!(&*displayed_id(client_id), expected, "{client_id:02x?}");
-        }
     }
 }

@@ -1,6 +1,7 @@
 //! A connection as operators see it: open, or one of the last that ended.
 
-use super::connection::{Connection, ConnectionOrigin, Details, FailedAttempt, TlsVersion};
+use super::connection::Connection;
+use super::details::{ConnectionOrigin, Details, FailedAttempt, TlsVersion};
 use super::worker_clock::WorkerClock;
 use crate::wills::Wills;
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! What the connections of a listener share.
 
 use super::abuse_tracker::AbuseTracker;
-use super::connection::ConnectionOrigin;
+use super::details::ConnectionOrigin;
 use super::migration::ConnectionState;
 use super::registry::ConnectionRegistry;
 use super::settings::{AccessLog, Settings};

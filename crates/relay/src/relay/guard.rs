@@ -2,9 +2,10 @@
 
 use super::access_log;
 use super::busiest::{EndedConnection, WINDOW};
-use super::connection::{Connection, ConnectionOrigin};
+use super::connection::Connection;
 use super::connection_view::CloseRecord;
 use super::context::ListenerContext;
+use super::details::ConnectionOrigin;
 use super::end::{ConnectionEnd, ProxyHeaderTimeout, panicked};
 use super::forward::buffered::{BufferCharge, BufferedBytes};
 use super::forward::direction::DisconnectHint;

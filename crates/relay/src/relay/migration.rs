@@ -5,7 +5,7 @@
 //! connections with TLS stay.
 
 use super::admission::CountedSource;
-use super::connection::Details;
+use super::details::Details;
 use super::forward::direction::DisconnectHint;
 use super::forward::idle::IdleTimeouts;
 use super::forward::position::{FramingPosition, RelayPosition};

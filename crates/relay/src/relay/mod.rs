@@ -2,7 +2,7 @@
 //!
 //! Reading order: `session` is the state machine of a connection. `connect` takes the client from accept to CONNACK, `forward` copies bytes
 //! until the end. `event_loop` polls the sessions of a worker, and `inbox` brings it new ones. `guard` owns what a
-//! connection holds and counts and logs its end; `connection` is the part that other threads see, `registry` lists those of a worker,
+//! connection holds and counts and logs its end; `connection` and `details` are what other threads see, `registry` lists those of a worker,
 //! `migration` moves one to another process.
 //!
 //! Invariants: a connection is one state machine. While idle it holds nothing but its struct. Every end has one
@@ -16,6 +16,7 @@ mod connect;
 mod connection;
 mod connection_view;
 mod context;
+mod details;
 mod end;
 mod event_loop;
 mod forward;
@@ -42,9 +43,9 @@ pub use admission::{Admission, CountedSource, NameLimitExceeded};
 pub use connect::dialer::{
     AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
 };
-pub use connection::{ConnectionOrigin, FailedAttempt};
 pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
 pub use context::{LEGACY_RULE, ListenerContext, SniRoutes, ZoneContexts};
+pub use details::{ConnectionOrigin, FailedAttempt};
 pub use event_loop::EventLoop;
 pub use forward::buffered::BufferBudget;
 pub use forward::position::POSITION_LAYOUT;

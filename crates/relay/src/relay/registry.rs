@@ -1,7 +1,8 @@
 //! The connections of one worker, for the rest of the process to list and close.
 
-use super::connection::{Connection, ConnectionOrigin};
+use super::connection::Connection;
 use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView, ViewTime};
+use super::details::ConnectionOrigin;
 use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQueue};
 use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
 use super::keepalive_pacer::KeepalivePacer;
@@ -544,57 +545,5 @@ impl Table {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use tidegate_runtime::clock::now;
-
-    const COUNT: u16 = 200;
-
-    fn registry(workers: usize) -> ConnectionRegistry {
-        ConnectionRegistry::new(Arc::new(BufferBudget::new(usize::MAX, workers))).unwrap()
-    }
-
-    fn enter(registry: &ConnectionRegistry, port: u16) -> u32 {
-        let (peer, clock) = (([127, 0, 0, 1], port).into(), WorkerClock::default());
-        let connection = |waker| Connection::new(waker, Arc::default(), peer, now(), &clock);
-        registry.enter(connection).waker.key
-    }
-
-    fn enter_and_leave(registry: &ConnectionRegistry, port: u16) {
-        let ending = CloseRecord { reason: CloseReason::ClientClosed, cause: None, at: now() };
-        registry.leave(enter(registry, port), &mut BufferCharge::default(), Some(ending));
-    }
-
-    #[test]
-    fn a_scan_visits_each_connection_once_without_the_lock_of_the_table() {
-        let (registry, clock) = (registry(1), WorkerClock::default());
-        for port in 0..COUNT {
-            enter(&registry, port);
-        }
-        let (mut ports, mut from) = (Vec::new(), Some(0));
-        while let Some(position) = from {
-            from = registry.scan(&clock, position, |connection| {
-                assert!(!registry.table.is_locked());
-                ports.push(connection.client().port());
-                ports.len() % 70 != 0
-            });
-        }
-        assert_eq!(ports, (0..COUNT).collect::<Vec<_>>());
-    }
-
-    #[test]
-    fn connections_that_end_during_a_scan_of_the_ended_cause_no_repetition() {
-        let (registry, mut ports) = (registry(ENDED_MAX / 256), Vec::new());
-        for port in 0..COUNT {
-            enter_and_leave(&registry, port);
-        }
-        registry.scan_ended(&WorkerClock::default(), |connection| {
-            assert!(!registry.table.is_locked());
-            ports.push(connection.client().port());
-            enter_and_leave(&registry, COUNT);
-            true
-        });
-        // Two pieces are copied before the oldest 72 are forgotten.
-        assert_eq!(ports, (72..COUNT).rev().collect::<Vec<_>>());
-    }
-}
+#[path = "registry_tests.rs"]
+mod tests;

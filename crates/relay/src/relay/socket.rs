@@ -256,7 +256,7 @@ impl AsFd for Socket {
 impl Socket {
     /// A socket on its own reactor, without an event loop.
     pub(crate) fn standalone(socket: TcpStream) -> Self {
-        use super::connection::ConnectionOrigin;
+        use super::details::ConnectionOrigin;
         use super::worker_clock::WorkerClock;
         use crate::reactor::Reactor;
         socket.set_nonblocking(true).unwrap();

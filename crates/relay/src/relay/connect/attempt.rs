@@ -6,7 +6,7 @@
 use super::comeback::report_unserved;
 use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, Dialer};
 use super::joining::Joining;
-use crate::relay::connection::AwaitedBroker;
+use crate::relay::details::AwaitedBroker;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;

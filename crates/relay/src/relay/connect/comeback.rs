@@ -2,8 +2,9 @@
 
 use super::dialer::{FoundBroker, KeepAlive};
 use super::pending_client::JoinRefusal;
-use crate::relay::connection::{Connection, ConnectionOrigin};
+use crate::relay::connection::Connection;
 use crate::relay::context::ListenerContext;
+use crate::relay::details::ConnectionOrigin;
 use crate::relay::guard::ConnectionGuard;
 use crate::wills::{RELEASE_TIMEOUT, Wills};
 use parking_lot::Mutex;

@@ -2,7 +2,8 @@
 
 use super::comeback::ComebackState;
 use super::dialer::{ClientEnd, Dialer};
-use crate::relay::connection::{Connection, ConnectionOrigin};
+use crate::relay::connection::Connection;
+use crate::relay::details::ConnectionOrigin;
 use crate::wills::Wills;
 use parking_lot::Mutex;
 use std::future::poll_fn;

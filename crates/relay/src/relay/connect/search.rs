@@ -5,7 +5,7 @@ use super::comeback::report_unserved;
 use super::dialer::{AttemptFailure, BrokerVerdict, ClientEnd, Dialer, FoundBroker};
 use super::joining::Joining;
 use super::pending_client::JoinRefusal;
-use crate::relay::connection::FailedAttempt;
+use crate::relay::details::FailedAttempt;
 use crate::relay::end::ConnectionEnd;
 use tidegate_brokers::pool::fallback::BrokerRequest;
 use tidegate_brokers::pool::{PickError, PickReason, PickRequest, Slot, Suspicion};

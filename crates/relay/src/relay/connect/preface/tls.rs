@@ -4,7 +4,7 @@ use super::hello::ReceivedHello;
 use super::{handshake_timed_out, passthrough};
 use crate::relay::connect::handshake::{self, HandshakeError};
 use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
-use crate::relay::connection::TlsVersion;
+use crate::relay::details::TlsVersion;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::stream::Stream;
 use crate::relay::guard::ConnectionGuard;
