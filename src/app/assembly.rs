@@ -116,7 +116,10 @@ impl Assembly {
             tasks.clone(),
         ));
         closer.register(&self.metrics);
-        tasks.spawn(Arc::clone(&closer).run());
+        let running = Arc::clone(&closer);
+        tasks.spawn(async move {
+            tokio::join!(Arc::clone(&running).run(), running.follow_revocations());
+        });
         closer
     }
 

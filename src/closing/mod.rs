@@ -19,6 +19,7 @@ mod level;
 mod overdue;
 mod removed_pool;
 mod report;
+mod revoked;
 mod rules;
 mod selection;
 mod sleep;

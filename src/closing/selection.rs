@@ -89,6 +89,7 @@ pub(super) const fn close_reason(cause: JobCause) -> CloseReason {
         }
         JobCause::Kick => CloseReason::Kicked,
         JobCause::Ban => CloseReason::Banned,
+        JobCause::Revoked => CloseReason::Revoked,
         JobCause::Level
         | JobCause::Instances
         | JobCause::Rules
@@ -204,6 +205,7 @@ mod tests {
             (CloseReason::Emptied, "empty vanished cut_off evacuating"),
             (CloseReason::Kicked, "kick"),
             (CloseReason::Banned, "ban"),
+            (CloseReason::Revoked, "revoked"),
             (CloseReason::Levelled, "level instances rules fallback fallback_trial"),
             (CloseReason::EndpointDown, "endpoint_down"),
         ] {

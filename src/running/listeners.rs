@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use tidegate_relay::listener::{AccessList, Settings};
 use tidegate_tier::members::guards::{GuardDigest, ListenerGuards};
-use tidegate_tls::Store;
+use tidegate_tls::{OnRevoked, ServerSettings, Store};
 use tidegate_wire::network::Network;
 use tokio::sync::watch;
 
@@ -20,6 +20,24 @@ pub(crate) struct ActiveListener {
 }
 
 impl ActiveListener {
+    /// Keeps bans and revocation working for the clients of this listener, whose name is not among
+    /// the `active` ones.
+    fn retire(&self, active: &[Self]) -> RemovedListener {
+        // A renamed listener keeps its socket, and with that its access list.
+        let renamed =
+            active.iter().find(|other| Arc::ptr_eq(&other.access_list, &self.access_list));
+        let mut tls = None;
+        if let (Some(store), Some(settings)) = (&self.store, &self.settings.tls) {
+            if let Some(successor) = renamed.and_then(|renamed| renamed.store.clone()) {
+                store.pass_on(successor);
+            } else if settings.clients.on_revoked == OnRevoked::Close {
+                tls = Some((Arc::downgrade(store), Arc::new(settings.clone())));
+            }
+        }
+        let access_list = Arc::downgrade(&self.access_list);
+        RemovedListener { name: self.settings.name.clone(), access_list, tls }
+    }
+
     fn guards(&self) -> ListenerGuards {
         ListenerGuards {
             certificates: self.store.as_ref().and_then(|store| store.client_digest()),
@@ -35,6 +53,8 @@ impl ActiveListener {
 struct RemovedListener {
     name: String,
     access_list: Weak<AccessList>,
+    /// Set if its own revocation lists still close its clients.
+    tls: Option<(Weak<Store>, Arc<ServerSettings>)>,
 }
 
 /// The listeners of an instance, for the admin API, the closer and reloads.
@@ -64,7 +84,7 @@ impl ListenerTable {
         removed.retain(|listener| listener.access_list.strong_count() > 0);
         for former in self.load().iter() {
             if !active.iter().any(|listener| listener.settings.name == former.settings.name) {
-                removed.insert(0, RemovedListener::of(former));
+                removed.insert(0, former.retire(&active));
             }
         }
         self.removed.store(Arc::new(removed));
@@ -103,20 +123,29 @@ impl ListenerTable {
         lists
     }
 
+    /// The removed listeners whose revocation lists still have to be watched, by their names.
+    pub(crate) fn removed_stores(&self) -> Vec<(String, Arc<Store>, Arc<ServerSettings>)> {
+        let removed = self.removed.load();
+        let stores = removed.iter().filter_map(|listener| {
+            let (store, settings) = listener.tls.as_ref()?;
+            Some((listener.name.clone(), store.upgrade()?, Arc::clone(settings)))
+        });
+        stores.collect()
+    }
+
+    /// Whether a listener that closes revoked clients has loaded lists since the last call.
+    pub(crate) fn take_new_lists(&self) -> bool {
+        let active = self.load();
+        let removed = self.removed_stores().into_iter().map(|(_, store, _)| store);
+        let stores = active.iter().filter_map(|listener| listener.store.clone()).chain(removed);
+        stores.fold(false, |has_new, store| has_new | store.take_new_lists())
+    }
+
     /// The listeners whose `allow_file` exempts some of these addresses from bans.
     pub(crate) fn exempting(&self, network: Network) -> Vec<String> {
         let mut seen = HashSet::new();
         let mut lists = self.access_lists();
         lists.retain(|(_, list)| list.exempts_any_of(network) && seen.insert(Arc::as_ptr(list)));
         lists.into_iter().map(|(name, _)| name).collect()
-    }
-}
-
-impl RemovedListener {
-    fn of(listener: &ActiveListener) -> Self {
-        Self {
-            name: listener.settings.name.clone(),
-            access_list: Arc::downgrade(&listener.access_list),
-        }
     }
 }

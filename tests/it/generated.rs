@@ -49,7 +49,7 @@ const USUAL: [(&str, &str); 19] = [
     ),
     (
         "listeners.tls",
-        "cert key client_ca client_auth crl cert_dir certificates min_version alpn legacy_pool legacy_brokers_enforce",
+        "cert key client_ca client_auth crl on_revoked cert_dir certificates min_version alpn legacy_pool legacy_brokers_enforce",
     ),
     ("listeners.rules", "pool client_id username cn sni address percent"),
     ("listeners.tls.certificates", "cert key client_ca"),

@@ -7,6 +7,7 @@ use crate::support::client::{Client, Dialer};
 use crate::support::fake::FakeBroker;
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const LISTS: &str = "allow_file = 'allow'\ndeny_file = 'deny'";
 const MTLS: &str = "tls = { cert = 'server', key = 'server', client_ca = 'ca', crl = 'crl' }";
@@ -215,10 +216,13 @@ async fn members_shows_an_instance_that_lets_other_clients_in() {
     assert!(site.run("members").await.contains("LISTENERS"));
 }
 
-/// Runs a command until it has no warning. On a very busy machine, its wait for a file may run out.
+/// Runs a command until it does not warn of the listener's files. On a very busy machine, its wait for a file may run out.
 async fn run_until_loaded(site: &Site, command: &str) {
     let run = async || site.run(command).await;
-    wait::for_watched_file(command, run, |output| !output.contains("warning")).await;
+    wait::for_watched_file(command, run, |output| {
+        !output.contains("listener devices") && !output.contains("may get in again")
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -253,4 +257,61 @@ async fn kick_closes_and_warns_if_a_file_is_damaged_or_may_be_cut_off() {
     }
     assert!(login(&site.device(0, 8), "good").await.is_some());
     kicked.closed().await.unwrap();
+}
+
+fn closing() -> String {
+    MTLS.replace(" }", ", on_revoked = 'close' }")
+}
+
+#[tokio::test]
+async fn on_revoked_closes_connected_resumed_and_connecting_devices_and_no_others() {
+    let site = Site::start(&[MTLS]).await;
+    let mut good = login(&site.device(0, 8), "good").await.unwrap();
+    let mut stolen = Vec::new();
+    for version in rustls::ALL_VERSIONS {
+        let identity = site.issuing.numbered_client("device", 7);
+        let config = site.root.client_config_for(&[version], Some(&identity));
+        let dialer = Dialer::tls(site.tier.mqtt(0), "localhost", config);
+        for client_id in ["full", "resumed"] {
+            stolen.push(login(&dialer, client_id).await.unwrap());
+        }
+    }
+    let resumed = "tidegate_tls_handshakes_total{listener=\"devices\",kind=\"resumed\"}";
+    assert_eq!(site.tier.metric(0, resumed).await.to_string(), "2");
+    let mut connecting = site.device(0, 7).open().await.unwrap();
+    site.revoke(&[7]);
+    site.run("reload").await;
+    for client in &mut stolen {
+        client.ping().await.expect("the default keeps it");
+    }
+    site.edit(MTLS, &closing());
+    site.run("reload").await;
+    connecting.write_all(&Connect::new(Version::V311, "late").bytes()).await.unwrap();
+    assert_eq!(connecting.read(&mut [0; 4]).await.unwrap_or(0), 0, "it got a CONNACK");
+    for client in &mut stolen {
+        client.closed().await.unwrap();
+    }
+    let why = async || site.run("why resumed").await;
+    wait::for_value("the reason", why, |why| why.contains("ago: revoked")).await;
+    good.ping().await.unwrap();
+}
+
+#[tokio::test]
+async fn on_revoked_reaches_removed_listeners_and_the_old_process_without_a_command() {
+    let play = async |change: &str| {
+        let site = Site::start(&[&closing()]).await;
+        let mut good = login(&site.device(0, 8), "good").await.unwrap();
+        let mut stolen = login(&site.device(0, 7), "stolen").await.unwrap();
+        let mut new_process = None;
+        match change {
+            "renamed" => site.rename_listener().await,
+            "removed" => site.remove_listener().await,
+            _ => new_process = Some(site.upgrade().await),
+        }
+        site.revoke(&[7]);
+        stolen.closed().await.expect(change);
+        good.ping().await.expect(change);
+        drop(new_process);
+    };
+    futures_util::future::join_all(["renamed", "removed", "upgraded"].map(|one| play(one))).await;
 }

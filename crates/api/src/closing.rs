@@ -12,7 +12,7 @@ use tidegate_tier::endpoint::EndpointId;
 pub struct JobView {
     /// The instance.
     pub instance: String,
-    /// Why it closes: `drain`, `upgrade`, `empty`, `kick`, `ban`, `level`, `instances`, `rules`, `fallback`, `fallback_trial`,
+    /// Why it closes: `drain`, `upgrade`, `empty`, `kick`, `ban`, `revoked`, `level`, `instances`, `rules`, `fallback`, `fallback_trial`,
     /// `endpoint_down`, `removed_pool`, `vanished`, `cut_off` or `evacuating`.
     pub cause: String,
     /// The pool, if it is limited to one.

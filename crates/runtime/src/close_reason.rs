@@ -60,6 +60,10 @@ pub enum CloseReason {
     #[strum(message = "disconnected by an operator")]
     #[strum(props(remedy = "nothing"))]
     Kicked,
+    /// A revocation list revoked the client's certificate or its CA, with `tls.on_revoked = "close"`.
+    #[strum(message = "its certificate was revoked")]
+    #[strum(props(remedy = "Give the device a new certificate if it should get in again."))]
+    Revoked,
     /// An operator emptied its broker with `tidegate empty`, or `empty_vanished_after`, `empty_evacuating_after` or `empty_after` did.
     #[strum(message = "its broker was emptied by an operator, or by a setting of its pool")]
     #[strum(props(remedy = "nothing; the client reconnects to another broker"))]
@@ -227,6 +231,7 @@ impl CloseReason {
             | Self::HalfClosedTimeout
             | Self::SlowConsumer
             | Self::EndpointDown
+            | Self::Revoked
             | Self::Shutdown => Outcome::Served,
             Self::Drained | Self::Kicked | Self::Emptied | Self::Levelled | Self::TlsKeyLimit => {
                 Outcome::Planned

@@ -5,7 +5,7 @@ use super::clients::authorities::CaFile;
 use super::clients::revocation::Revocation;
 use super::clients::trust::ClientTrust;
 use super::files::report::TlsReport;
-use super::settings::{ClientAuth, ClientSettings, CrlExpired};
+use super::settings::{ClientAuth, ClientSettings, CrlExpired, OnRevoked};
 use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use std::path::Path;
@@ -25,6 +25,7 @@ pub fn client_verifier(
         intermediates_max: None,
         crl: Vec::new(),
         crl_expired: CrlExpired::Accept,
+        on_revoked: OnRevoked::Keep,
     };
     let mut report = TlsReport::default();
     let authorities = file.read(&files, &mut report)?;

@@ -11,7 +11,7 @@ pub struct ServerSettings {
     pub pairs: Vec<PairSettings>,
     /// `cert_dir`: a folder of certificates with their keys.
     pub cert_dir: Option<PathBuf>,
-    /// `client_ca`, `client_auth`, `crl`, `crl_expired`.
+    /// `client_ca`, `client_auth`, `crl`, `crl_expired`, `on_revoked`.
     pub clients: ClientSettings,
     /// `min_version`: "1.2" (default) or "1.3".
     pub min_version: MinVersion,
@@ -69,6 +69,17 @@ pub struct ClientSettings {
     pub crl: Vec<PathBuf>,
     /// `crl_expired`: whether clients are accepted when a list has expired.
     pub crl_expired: CrlExpired,
+    /// `on_revoked`: what happens to a connected client when its certificate is revoked.
+    pub on_revoked: OnRevoked,
+}
+
+/// `listeners.tls.on_revoked`
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnRevoked {
+    /// The client stays connected, and is refused at its next handshake.
+    Keep,
+    /// Its connection is closed.
+    Close,
 }
 
 /// `listeners.tls.client_auth`

@@ -9,11 +9,15 @@ use super::settings::{ServerSettings, TicketKeys};
 use super::upstream::{OutboundSettings, OutboundTls};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use rustls::pki_types::UnixTime;
 use rustls::{ServerConfig, SignatureAlgorithm};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicBool, AtomicUsize,
+    Ordering::{Acquire, Relaxed, Release},
+};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 use tidegate_runtime::metrics::{self, DescriptorEncoder, Families};
 use tidegate_wire::client_hello::ClientHello;
@@ -27,6 +31,10 @@ pub struct Store {
     digests: Mutex<FileDigests>,
     /// See [`Store::set_mistake_count`].
     mistake_count: AtomicUsize,
+    /// See [`Store::take_new_lists`].
+    has_new_lists: AtomicBool,
+    /// The same listener under its new name.
+    successor: OnceLock<Arc<Self>>,
 }
 
 /// A summary of a listener's files, for the log.
@@ -90,6 +98,8 @@ impl Store {
     fn new(name: &str, PreparedIdentity { identity, digests }: PreparedIdentity) -> Self {
         Self {
             name: name.to_owned(),
+            has_new_lists: identity.clients.recheck.is_some().into(),
+            successor: OnceLock::new(),
             current: ArcSwap::from_pointee(identity),
             digests: Mutex::new(digests),
             mistake_count: AtomicUsize::new(0),
@@ -142,7 +152,10 @@ impl Store {
     pub fn commit(&self, prepared: PreparedIdentity) {
         let PreparedIdentity { identity, digests } = prepared;
         *self.digests.lock() = digests;
-        self.current.store(Arc::new(identity));
+        let closes = identity.clients.recheck.is_some();
+        let before = self.current.swap(Arc::new(identity));
+        // A wrong list that is taken back spares the clients that are not closed yet.
+        self.has_new_lists.fetch_or(closes || before.clients.recheck.is_some(), Release);
         self.set_mistake_count(0);
     }
 
@@ -219,6 +232,26 @@ impl Store {
     /// certificates are requested.
     pub fn client_digest(&self) -> Option<u64> {
         self.current.load().clients.digest
+    }
+
+    /// Whether `on_revoked = "close"` ends this connection, whose handshake is complete.
+    pub fn revokes(&self, connection: &TlsState) -> bool {
+        if let Some(successor) = self.successor.get() {
+            return successor.revokes(connection);
+        }
+        let identity = self.current.load();
+        let recheck = identity.clients.recheck.as_ref();
+        recheck.is_some_and(|recheck| recheck.revokes(connection.certificates(), UnixTime::now()))
+    }
+
+    /// Whether [`Self::revokes`] may give other answers than before the last call of this.
+    pub fn take_new_lists(&self) -> bool {
+        self.has_new_lists.swap(false, Acquire)
+    }
+
+    /// The listener was renamed: from now on, the lists of `successor` apply to its connections.
+    pub fn pass_on(&self, successor: Arc<Self>) {
+        self.successor.get_or_init(|| successor).has_new_lists.store(true, Release);
     }
 
     /// Errors in changed files, which are not used.

@@ -3,8 +3,8 @@
 use super::der::{self, SEQUENCE, SET};
 use super::files::facts::CertificateFacts;
 use super::{
-    CipherOrder, ClientAuth, ClientSettings, CrlExpired, MinVersion, PairSettings, ServerSettings,
-    TicketKeys, TlsFiles,
+    CipherOrder, ClientAuth, ClientSettings, CrlExpired, MinVersion, OnRevoked, PairSettings,
+    ServerSettings, TicketKeys, TlsFiles,
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -296,6 +296,7 @@ pub(super) fn settings() -> ServerSettings {
             intermediates_max: None,
             crl: Vec::new(),
             crl_expired: CrlExpired::Accept,
+            on_revoked: OnRevoked::Keep,
         },
         min_version: MinVersion::Tls12,
         cipher_order: CipherOrder::Server,

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use tidegate_relay::listener::ListenerProtocol;
 use tidegate_tls::{
     self as tls, CipherOrder, ClientAuth, ClientSettings, CrlExpired, GROUPS, MinVersion,
-    PairSettings, ServerSettings, TicketKeys, TlsFinding, TlsReport,
+    OnRevoked, PairSettings, ServerSettings, TicketKeys, TlsFinding, TlsReport,
 };
 
 /// Longest protocol name of ALPN (RFC 7301 §3.1).
@@ -221,6 +221,7 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
         "What happens when a list in crl has expired. \"accept\": it is still used, so that a late CA locks no clients out. \"refuse\": \
          all clients that it applies to are refused.",
     );
+    let on_revoked = on_revoked(table);
     table.show_default("client_auth", "required");
     let has_ca = table.has("client_ca") || more.iter().any(|pair| pair.client_ca.is_some());
     if !has_ca && auth.is_some_and(|auth| auth != ClientAuth::Off) {
@@ -243,7 +244,20 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
     }
     let (auth, intermediates_max) =
         (auth.unwrap_or(ClientAuth::Required), intermediates_max(table));
-    ClientSettings { ca, auth, intermediates_max, crl, crl_expired }
+    ClientSettings { ca, auth, intermediates_max, crl, crl_expired, on_revoked }
+}
+
+fn on_revoked(table: &ConfigTable<'_>) -> OnRevoked {
+    let on_revoked = table.key(
+        "on_revoked",
+        word(&[("keep", OnRevoked::Keep), ("close", OnRevoked::Close)]).or(OnRevoked::Keep),
+        "What happens to a connected client when a list in crl revokes its certificate or its CA. \"keep\": it stays connected, and is \
+         refused at its next handshake. \"close\": its connection is closed within seconds, and its will is published.",
+    );
+    if on_revoked == OnRevoked::Close && !table.has("crl") {
+        table.warning("on_revoked", "has no effect without a revocation list; write crl");
+    }
+    on_revoked
 }
 
 /// Whether client certificates are required or optional.

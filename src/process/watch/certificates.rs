@@ -34,6 +34,7 @@ const QUIET_INCOMPLETE_LIST: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(super) enum FileOwner {
     Listener(Arc<Store>, Arc<ServerSettings>),
+    RemovedListener(Arc<Store>, Arc<ServerSettings>),
     List(Arc<AccessList>, ListKind, PathBuf),
     Pool(OutboundTls),
     Token(TokenField, AdminToken),
@@ -77,6 +78,14 @@ impl FileOwner {
                 all.insert(format!("{} of listener {name}", which.key()), owner);
             }
         }
+        for (name, store, settings) in listeners.removed_stores() {
+            let mut whose = format!("removed listener {name}");
+            // A name may have been added and removed again.
+            while all.contains_key(&whose) {
+                whose.insert_str(0, "earlier ");
+            }
+            all.insert(whose, Self::RemovedListener(store, settings));
+        }
         for RunningPool { pool, settings, .. } in pools {
             for (prefix, outbound) in [("", &settings.tls), ("load of ", &settings.load_tls)] {
                 if let Some(outbound) = outbound {
@@ -101,7 +110,7 @@ impl FileOwner {
         match self {
             Self::Listener(store, _) => store.client_digest().is_some(),
             Self::List(..) => true,
-            Self::Pool(_) | Self::Token(..) => false,
+            Self::RemovedListener(..) | Self::Pool(_) | Self::Token(..) => false,
         }
     }
 
@@ -116,14 +125,16 @@ impl FileOwner {
                 let read = read_list(path, |path| System.read_long(path));
                 read.is_ok_and(|addresses| addresses == *access_list.lists().get(*which))
             }),
-            Self::Pool(_) | Self::Token(..) => {}
+            Self::RemovedListener(..) | Self::Pool(_) | Self::Token(..) => {}
         }
     }
 
     /// Reads the files if they have changed and are complete. Blocks.
     pub(super) fn check(&self, whose: &str, state: FileState) -> (FileState, Option<FileUpdate>) {
         match self {
-            Self::Listener(store, settings) => check_listener(whose, state, store, settings),
+            Self::Listener(store, settings) | Self::RemovedListener(store, settings) => {
+                check_listener(whose, state, store, settings)
+            }
             Self::List(.., path) => check_list(whose, state, path),
             Self::Pool(outbound) => (check_pool(whose, state, outbound), None),
             Self::Token(_, in_force) => check_token(whose, state, in_force),
@@ -133,7 +144,10 @@ impl FileOwner {
     /// Puts the result of [`Self::check`] in force. Returns whether a listener has changed.
     pub(super) fn apply(&self, whose: &str, update: FileUpdate, admin: &SharedSettings) -> bool {
         match (self, update) {
-            (Self::Listener(store, _), FileUpdate::Certificates(renewal)) => renew(store, *renewal),
+            (
+                Self::Listener(store, _) | Self::RemovedListener(store, _),
+                FileUpdate::Certificates(renewal),
+            ) => renew(store, *renewal),
             (Self::List(access_list, which, _), FileUpdate::List(Some(addresses))) => {
                 tracing::info!(whose, ranges = addresses.ranges(), "address list read");
                 access_list.replace_list(*which, addresses);
@@ -157,7 +171,7 @@ impl FileOwner {
             Self::List(access_list, which, _) => {
                 access_list.set_refused(*which, mistakes > 0).into()
             }
-            Self::Pool(_) | Self::Token(..) => 0,
+            Self::RemovedListener(..) | Self::Pool(_) | Self::Token(..) => 0,
         }
     }
 

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::net::SocketAddr;
 use std::sync::atomic::{
     AtomicBool, AtomicU8, AtomicU32,
-    Ordering::{Acquire, Relaxed, Release},
+    Ordering::{AcqRel, Acquire, Relaxed, Release},
 };
 use std::sync::{Arc, OnceLock};
 use std::task::Wake;
@@ -30,6 +30,21 @@ const MIGRATE: u8 = 8;
 const PING: u8 = 16;
 /// Serve the [`HostWatch`].
 const HOST: u8 = 32;
+/// Check whether the client's certificate is revoked. This bit and the next hold a [`RevocationState`].
+const RECHECK: u8 = 64;
+const REVOKED: u8 = 128;
+
+/// What a connection's worker has found out about its client's certificate. Only the worker can
+/// read the certificate, in the TLS state, and a copy for other threads would cost memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RevocationState {
+    /// The certificate is not revoked, or nobody has asked.
+    Clear,
+    /// The worker has not answered yet. It answers once the client has a broker.
+    Asked,
+    /// The connection is to be closed.
+    Revoked,
+}
 
 /// The shared state of a connection. Its sockets belong to the session.
 #[derive(Debug)]
@@ -44,7 +59,7 @@ pub(super) struct Connection {
     pub(super) accepted: Instant,
     client_readiness: SocketReadiness,
     broker_readiness: SocketReadiness,
-    /// Pending requests, as bits: [`CHECK`], [`ORDER`], [`SCHEDULED`], [`MIGRATE`], [`PING`], [`HOST`]. The session reads them without a lock.
+    /// Pending requests, as bits: [`CHECK`], [`ORDER`], [`SCHEDULED`], [`MIGRATE`], [`PING`], [`HOST`], [`RECHECK`]. The session reads them without a lock.
     requests: AtomicU8,
     /// The first [`CHECK`], which enables TCP keepalive, has been requested.
     was_checked: AtomicBool,
@@ -132,9 +147,9 @@ impl Connection {
         self.requests.fetch_and(!SCHEDULED, Acquire);
     }
 
-    /// Whether any request is pending: an order, a check, a ping, a migration, or one about the broker's host.
+    /// Whether any request is pending: an order, a check, a ping, a migration, or one about the broker's host or the client's certificate.
     pub(super) fn has_requests(&self) -> bool {
-        self.requests.load(Relaxed) & (CHECK | ORDER | MIGRATE | PING | HOST) != 0
+        self.requests.load(Relaxed) & (CHECK | ORDER | MIGRATE | PING | HOST | RECHECK) != 0
     }
 
     /// The reason for which it is to be closed, if that was ordered. It is final: a connection gets no second order.
@@ -191,6 +206,33 @@ impl Connection {
     pub(super) fn take_host_request(&self) -> bool {
         self.requests.load(Relaxed) & HOST != 0
             && self.requests.fetch_and(!HOST, Acquire) & HOST != 0
+    }
+
+    /// Requests a check of the client's certificate. The result of a running check is discarded.
+    pub(super) fn request_recheck(&self) {
+        self.requests.fetch_update(AcqRel, Acquire, |bits| Some(bits & !REVOKED | RECHECK)).ok();
+        self.schedule();
+    }
+
+    /// Answers [`Self::request_recheck`], if that was called.
+    pub(super) fn serve_recheck(&self, is_revoked: impl FnOnce() -> bool) {
+        if self.revocation() != RevocationState::Asked {
+            return;
+        }
+        // Both bits are set while the check runs, so a new request shows in the missing one.
+        self.requests.fetch_or(REVOKED, AcqRel);
+        let cleared = if is_revoked() { RECHECK } else { RECHECK | REVOKED };
+        self.requests
+            .fetch_update(AcqRel, Acquire, |bits| (bits & REVOKED != 0).then_some(bits & !cleared))
+            .ok();
+    }
+
+    pub(super) fn revocation(&self) -> RevocationState {
+        match self.requests.load(Acquire) & (RECHECK | REVOKED) {
+            0 => RevocationState::Clear,
+            REVOKED => RevocationState::Revoked,
+            _ => RevocationState::Asked,
+        }
     }
 
     pub(super) fn request_ping(&self) {
@@ -271,6 +313,27 @@ impl Wake for Connection {
 mod tests {
     use super::*;
     use crate::reactor::Reactor;
+
+    #[test]
+    fn a_list_that_arrives_during_a_recheck_gets_a_check_of_its_own() {
+        let waker = Waker { reactor: Arc::new(Reactor::new().unwrap()), key: 0 };
+        let peer = ([127, 0, 0, 1], 1883).into();
+        let now = tidegate_runtime::clock::now();
+        let connection = Connection::new(waker, Arc::default(), peer, now, &WorkerClock::default());
+        connection.request_recheck();
+        connection.serve_recheck(|| {
+            connection.request_recheck();
+            false
+        });
+        for (is_revoked, state) in
+            [(true, RevocationState::Revoked), (false, RevocationState::Clear)]
+        {
+            assert!(connection.has_requests());
+            connection.serve_recheck(|| is_revoked);
+            assert_eq!((connection.revocation(), connection.has_requests()), (state, false));
+            connection.request_recheck();
+        }
+    }
 
     #[test]
     fn a_drained_connection_that_another_process_has_refused_can_be_closed_again() {

@@ -1,6 +1,6 @@
 //! A connection as operators see it: open, or one of the last that ended.
 
-use super::connection::Connection;
+use super::connection::{Connection, RevocationState};
 use super::details::{ConnectionOrigin, Details, FailedAttempt, TlsVersion};
 use super::worker_clock::WorkerClock;
 use crate::wills::Wills;
@@ -46,6 +46,16 @@ impl ChosenConnection {
     /// Whether its client has made a TLS handshake with this instance.
     pub fn has_tls(&self) -> bool {
         self.connection.details().tls.is_some()
+    }
+
+    /// Has its worker check the client's certificate against the current revocation lists.
+    pub fn ask_revocation(&self) {
+        self.connection.request_recheck();
+    }
+
+    /// The result of [`Self::ask_revocation`].
+    pub fn revocation(&self) -> RevocationState {
+        self.connection.revocation()
     }
 
     /// The key of its client id, by which the client's return is recognised, and when the connection began.
@@ -130,6 +140,11 @@ impl ConnectionView<'_> {
     /// The last result of [`Self::ask_host`].
     pub fn is_host_silent(&self) -> bool {
         self.connection.host.is_silent()
+    }
+
+    /// Whether [`ChosenConnection::ask_revocation`] has found its certificate revoked.
+    pub fn is_revoked(&self) -> bool {
+        self.connection.revocation() == RevocationState::Revoked
     }
 
     /// Whether it has an order to close.

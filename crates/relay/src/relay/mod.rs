@@ -43,6 +43,7 @@ pub use admission::{Admission, CountedSource, NameLimitExceeded};
 pub use connect::dialer::{
     AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
 };
+pub use connection::RevocationState;
 pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
 pub use context::{LEGACY_RULE, ListenerContext, SniRoutes, ZoneContexts};
 pub use details::{ConnectionOrigin, FailedAttempt};

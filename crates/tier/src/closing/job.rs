@@ -18,6 +18,8 @@ pub enum JobCause {
     Kick,
     /// An operator has banned addresses.
     Ban,
+    /// A revocation list has revoked the certificates of connected clients.
+    Revoked,
     /// Brokers have more than their share.
     Level,
     /// This instance has more than its share.
@@ -49,7 +51,12 @@ impl JobCause {
     pub const fn can_wait(self) -> bool {
         !matches!(
             self,
-            Self::Drain | Self::Upgrade | Self::RemovedPool | Self::Ban | Self::EndpointDown
+            Self::Drain
+                | Self::Upgrade
+                | Self::RemovedPool
+                | Self::Ban
+                | Self::Revoked
+                | Self::EndpointDown
         )
     }
 

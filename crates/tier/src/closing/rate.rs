@@ -123,8 +123,10 @@ impl PeerJobs {
                 *known = rate.max(*known);
             }
         }
-        // Banned clients do not come back.
-        by_tag.remove(&JobKey::new(JobCause::Ban).tag());
+        // Banned and revoked clients do not come back.
+        for cause in [JobCause::Ban, JobCause::Revoked] {
+            by_tag.remove(&JobKey::new(cause).tag());
+        }
         let drain = by_tag.remove(&drain).map_or(0.0, f64::from);
         let mut others: Vec<_> = by_tag.into_values().collect();
         others.sort_unstable();
@@ -203,7 +205,9 @@ mod tests {
 
     #[test]
     fn a_ban_takes_no_part_of_what_admission_allows() {
-        for (other, expected) in [(JobCause::Ban, 80.0), (JobCause::Kick, 40.0)] {
+        for (other, expected) in
+            [(JobCause::Ban, 80.0), (JobCause::Revoked, 80.0), (JobCause::Kick, 40.0)]
+        {
             let report = |cause| JobReport { tag: JobKey::new(cause).tag(), ..reports(&[500])[0] };
             let jobs =
                 PeerJobs::default().competing([JobCause::Empty, other].map(report).into_iter());

@@ -88,7 +88,7 @@ impl CaFile<'_> {
 }
 
 /// Those from which every way up has a revoked certificate. CAs that have signed each other would otherwise keep each other in.
-fn cut_off(listed: &[ListedCertificate], revocation: &Revocation) -> Vec<usize> {
+pub(super) fn cut_off(listed: &[ListedCertificate], revocation: &Revocation) -> Vec<usize> {
     let mut open: Vec<_> = (0..listed.len()).filter(|at| !is_top(listed, *at)).collect();
     let is_reached = |at: usize, open: &[usize]| {
         let ListedCertificate { facts, issuers, .. } = &listed[at];

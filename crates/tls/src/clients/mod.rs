@@ -4,10 +4,11 @@ use super::files::TlsFiles;
 use super::files::facts::CertificateFacts;
 use super::files::report::TlsReport;
 use super::policy::TlsPolicy;
-use super::settings::{ClientAuth, ClientSettings, CrlExpired, ServerSettings};
+use super::settings::{ClientAuth, ClientSettings, CrlExpired, OnRevoked, ServerSettings};
 use authorities::CaFile;
 use coverage::ListCoverage;
 use crl::CrlContext;
+use recheck::RevocationRecheck;
 use revocation::Revocation;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,6 +23,8 @@ pub(super) struct ClientVerification {
     pub(super) trusts: Vec<(Option<Box<Path>>, ClientTrust)>,
     pub(super) revocation: Revocation,
     coverage: ListCoverage,
+    /// With `on_revoked = "close"`, if any certificate is revoked.
+    pub(super) recheck: Option<RevocationRecheck>,
     /// See [`crate::Store::client_digest`].
     pub(super) digest: Option<u64>,
 }
@@ -81,9 +84,15 @@ impl ClientVerification {
             ClientTrust::new(listener, read, &revocation, &settings.clients, provider, report)
         });
         let trusts: Vec<_> = trusts.collect();
+        let closes = settings.clients.on_revoked == OnRevoked::Close && revocation.count() > 0;
+        let recheck = closes.then(|| {
+            let all: Vec<_> = trusts.iter().flat_map(|trust| trust.authorities.iter()).collect();
+            let algorithms = policy.provider.signature_verification_algorithms;
+            RevocationRecheck::new(&all, revocation.clone(), &settings.clients, algorithms)
+        });
         let digest = digest(&settings.clients, &trusts, &revocation);
         let names = names.into_iter().map(|own| own.map(Into::into));
-        Some(Self { trusts: names.zip(trusts).collect(), revocation, coverage, digest })
+        Some(Self { trusts: names.zip(trusts).collect(), revocation, coverage, recheck, digest })
     }
 
     fn trust(&self, own: Option<&Path>) -> Option<&ClientTrust> {
@@ -130,6 +139,7 @@ fn digest(
     let rules = [
         u8::from(settings.auth == ClientAuth::Optional),
         u8::from(settings.crl_expired == CrlExpired::Refuse),
+        u8::from(settings.on_revoked == OnRevoked::Close),
         settings
             .intermediates_max
             .filter(|max| usize::from(*max) < INTERMEDIATES_MAX)
@@ -189,6 +199,7 @@ mod name_constraints;
 pub(super) mod path;
 #[cfg(test)]
 mod path_tests;
+mod recheck;
 pub(super) mod revocation;
 pub(super) mod signed;
 #[cfg(test)]

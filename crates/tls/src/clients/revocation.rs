@@ -12,7 +12,7 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::UnixTime;
 use std::path::Path;
 use std::sync::Arc;
-use webpki::{Cert, Error};
+use webpki::{Cert, Error, VerifiedPath, spki_for_anchor};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Revocation(Vec<Arc<Crl>>);
@@ -106,7 +106,32 @@ impl Revocation {
         self.0.iter().filter(is_by)
     }
 
-    pub(crate) fn check<'a>(
+    /// Only the lists that have not expired.
+    pub(crate) fn valid_at(&self, now: UnixTime) -> Self {
+        let valid =
+            self.0.iter().filter(|list| list.expires_at.is_none_or(|at| seconds(now) <= at));
+        Self(valid.cloned().collect())
+    }
+
+    /// Checks the client's certificate and each of its intermediates.
+    pub(crate) fn check_path(
+        &self,
+        path: &VerifiedPath<'_>,
+        rules: &RevocationRules,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let mut certificate = &**path.end_entity();
+        for issuer in path.intermediate_certificates() {
+            let by =
+                || Issuer { key: issuer.subject_public_key_info(), intermediate: Some(issuer) };
+            self.check(certificate, by, rules, now)?;
+            certificate = issuer;
+        }
+        let by = || Issuer { key: spki_for_anchor(path.anchor()), intermediate: None };
+        self.check(certificate, by, rules, now)
+    }
+
+    fn check<'a>(
         &self,
         certificate: &Cert<'_>,
         issuer: impl FnOnce() -> Issuer<'a>,

@@ -5,7 +5,6 @@
 //!
 //! rustls' own verifier does not expose the path, and without it two CAs of one name, and their lists, cannot be told apart.
 
-use super::crl::Issuer;
 use super::path::{self, ListedCertificate, PathRefusal};
 use super::revocation::{Revocation, RevocationRules, seconds};
 use crate::anchors::{Anchors, PeerChain, with_readable_key};
@@ -22,7 +21,7 @@ use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::iter::once;
 use std::sync::Arc;
-use webpki::{Cert, EndEntityCert, Error, KeyUsage, VerifiedPath, spki_for_anchor};
+use webpki::{Cert, EndEntityCert, Error, KeyUsage, VerifiedPath};
 
 /// Most intermediates of a client that are used, as many as webpki allows on one path.
 pub(super) const INTERMEDIATES_MAX: usize = 6;
@@ -79,53 +78,19 @@ impl ClientVerifier {
         }
     }
 
-    /// Checks a path that webpki has verified. webpki's errors cannot hold a [`PathRefusal`], so the first one is put into `refusal`.
-    fn check_path(
-        &self,
-        chain: PeerChain<'_>,
-        path: &VerifiedPath<'_>,
-        now: UnixTime,
-        refusal: &OnceCell<PathRefusal>,
-    ) -> Result<(), Error> {
-        if path.intermediate_certificates().count() > self.intermediates_max {
-            return Err(Error::MaximumPathDepthExceeded);
-        }
-        let certificates = once(&**path.end_entity()).chain(path.intermediate_certificates());
-        let certificates: Vec<_> = certificates.map(Cert::der).collect();
-        let sent: Option<Vec<_>> = certificates.iter().map(|der| chain.as_sent(der)).collect();
-        let (Some(sent), Some(anchor)) = (sent, self.anchors.position(path.anchor())) else {
-            return Err(Error::UnknownIssuer);
-        };
-        if let Err(refused) = path::check(&sent, &self.listed, anchor, seconds(now)) {
-            refusal.get_or_init(|| refused);
-            return Err(Error::UnknownIssuer);
-        }
-        let mut certificate = &**path.end_entity();
-        for issuer in path.intermediate_certificates() {
-            let by =
-                || Issuer { key: issuer.subject_public_key_info(), intermediate: Some(issuer) };
-            self.revocation.check(certificate, by, &self.rules, now)?;
-            certificate = issuer;
-        }
-        let by = || Issuer { key: spki_for_anchor(path.anchor()), intermediate: None };
-        self.revocation.check(certificate, by, &self.rules, now)
-    }
-}
-
-impl ClientCertVerifier for ClientVerifier {
-    fn client_auth_mandatory(&self) -> bool {
-        !self.is_optional
+    /// The certificates of `client_ca`.
+    pub(super) fn listed(&self) -> &[ListedCertificate] {
+        &self.listed
     }
 
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.names
-    }
-
-    fn verify_client_cert(
+    /// Looks for a path that is valid at `now` and passes `check_revocation`, which also gets the
+    /// position of its anchor in [`Self::listed`].
+    pub(super) fn verify(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
+        check_revocation: &dyn Fn(&VerifiedPath<'_>, usize) -> Result<(), Error>,
     ) -> Result<ClientCertVerified, rustls::Error> {
         let refusal = OnceCell::new();
         let intermediates = intermediates.get(..INTERMEDIATES_MAX).unwrap_or(intermediates);
@@ -136,7 +101,9 @@ impl ClientCertVerifier for ClientVerifier {
         let verified = self.anchors.verify(chain, algorithms, |chain, anchors, algorithms| {
             let certificate = EndEntityCert::try_from(chain.end_entity)?;
             let intermediates = few_of_each_name(chain.intermediates);
-            let check_path = |path: &VerifiedPath<'_>| self.check_path(chain, path, now, &refusal);
+            let check_path = |path: &VerifiedPath<'_>| {
+                check_revocation(path, self.check_path(chain, path, now, &refusal)?)
+            };
             let verified = certificate.verify_for_usage(
                 algorithms,
                 device.map_or(&anchors.roots, |at| &anchors.roots[*at..=*at]),
@@ -158,6 +125,52 @@ impl ClientCertVerifier for ClientVerifier {
                 Err(CertificateError::Other(OtherError(Arc::new(refusal))).into())
             }
         }
+    }
+
+    /// Checks a path that webpki has verified. webpki's errors cannot hold a [`PathRefusal`], so the first one is put into `refusal`.
+    /// Returns the position of its anchor.
+    fn check_path(
+        &self,
+        chain: PeerChain<'_>,
+        path: &VerifiedPath<'_>,
+        now: UnixTime,
+        refusal: &OnceCell<PathRefusal>,
+    ) -> Result<usize, Error> {
+        if path.intermediate_certificates().count() > self.intermediates_max {
+            return Err(Error::MaximumPathDepthExceeded);
+        }
+        let certificates = once(&**path.end_entity()).chain(path.intermediate_certificates());
+        let certificates: Vec<_> = certificates.map(Cert::der).collect();
+        let sent: Option<Vec<_>> = certificates.iter().map(|der| chain.as_sent(der)).collect();
+        let (Some(sent), Some(anchor)) = (sent, self.anchors.position(path.anchor())) else {
+            return Err(Error::UnknownIssuer);
+        };
+        if let Err(refused) = path::check(&sent, &self.listed, anchor, seconds(now)) {
+            refusal.get_or_init(|| refused);
+            return Err(Error::UnknownIssuer);
+        }
+        Ok(anchor)
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        !self.is_optional
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.names
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        self.verify(end_entity, intermediates, now, &|path, _| {
+            self.revocation.check_path(path, &self.rules, now)
+        })
     }
 
     fn verify_tls12_signature(

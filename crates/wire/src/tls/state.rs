@@ -13,7 +13,7 @@ use super::rewritten_sni;
 use super::rewritten_sni::{RewrittenHello, RewrittenSni};
 use crate::buffers::{ReadBuffers, ensure_slice};
 use rustls::client::UnbufferedClientConnection;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, InsufficientSizeError,
@@ -450,6 +450,12 @@ impl TlsState {
     pub fn certificate(&self) -> Option<&[u8]> {
         let leaf = self.common().peer_certificates()?.first()?;
         Some(leaf)
+    }
+
+    /// All certificates that the peer has sent, its own first. A resumed session has those of its full
+    /// handshake.
+    pub fn certificates(&self) -> &[CertificateDer<'static>] {
+        self.common().peer_certificates().unwrap_or_default()
     }
 
     /// Whether the version is TLS 1.3. There, the client needs nothing more after its last flight; in TLS 1.2 it waits for our reply to it.

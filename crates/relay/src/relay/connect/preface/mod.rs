@@ -83,6 +83,10 @@ pub(crate) async fn read(
     } else if context.routes.is_none() {
         route::by_rules(client, guard)?;
     }
+    // A handshake is verified with the lists of its beginning, and a client can draw it out.
+    if client.stream.is_revoked(context.tls.as_deref()) {
+        return Err(CloseReason::Revoked.into());
+    }
     Ok(())
 }
 

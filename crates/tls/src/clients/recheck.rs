@@ -1,0 +1,196 @@
+//! `on_revoked = "close"`: decides whether a list revokes a client that is already connected.
+//!
+//! The verdict of a handshake would not do, because it also refuses an expired certificate, a
+//! removed CA or an outdated list, none of which may close a fleet. A client is revoked if it has a
+//! valid path, and an entry in a current list revokes each such path.
+
+use super::authorities::{cut_off, with_issuers};
+use super::revocation::{Revocation, RevocationRules, seconds};
+use super::verifier::{ClientVerifier, INTERMEDIATES_MAX};
+use crate::der;
+use crate::distinguished_name::canonical;
+use crate::files::facts::{CertificateFacts, end_and_issuer_of};
+use crate::files::validity::unix_time;
+use crate::settings::{ClientSettings, CrlExpired};
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use webpki::Error;
+
+#[derive(Debug)]
+pub(crate) struct RevocationRecheck {
+    /// Finds paths to the CAs of all server names, including revoked CAs.
+    verifier: ClientVerifier,
+    revocation: Revocation,
+    rules: RevocationRules,
+    /// The canonical names of the revoked CAs in `client_ca`, which clients need not send.
+    revoked_cas: BTreeSet<Vec<u8>>,
+}
+
+impl RevocationRecheck {
+    pub(super) fn new(
+        authorities: &[&CertificateFacts],
+        revocation: Revocation,
+        settings: &ClientSettings,
+        algorithms: WebPkiSupportedAlgorithms,
+    ) -> Self {
+        let listed = with_issuers(authorities, &algorithms);
+        let revoked_cas = cut_off(&listed, &revocation).into_iter();
+        let revoked_cas = revoked_cas.map(|at| listed[at].facts.subject.clone()).collect();
+        let rules = RevocationRules { crl_expired: CrlExpired::Accept, algorithms };
+        // A client may have got in under a higher limit.
+        let settings = ClientSettings { intermediates_max: None, ..settings.clone() };
+        let verifier = ClientVerifier::new(listed, Revocation::default(), rules, &settings);
+        Self { verifier, revocation, rules, revoked_cas }
+    }
+
+    /// `chain`: the certificates that the client has sent, its own first.
+    pub(crate) fn revokes(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
+        let chain = chain.get(..=INTERMEDIATES_MAX).unwrap_or(chain);
+        if !chain.iter().any(|certificate| self.may_revoke(certificate)) {
+            return false;
+        }
+        // A connection outlives its certificates, so its path may only be valid at an earlier time.
+        let sent = chain.iter().filter_map(|der| Some(end_and_issuer_of(der)?.0));
+        let cas = self.verifier.listed().iter().filter(|one| one.facts.may_sign().is_ok());
+        let ends = sent.chain(cas.filter_map(|one| Some(one.facts.validity?.1)));
+        let times: BTreeSet<_> = ends.map(|end| end.min(seconds(now))).collect();
+        let verdict = times.into_iter().rev().find_map(|at| self.judge(chain, unix_time(at), now));
+        verdict.unwrap_or(false)
+    }
+
+    /// Rules out nearly all clients by serial number and issuer, without verifying a signature.
+    fn may_revoke(&self, certificate: &[u8]) -> bool {
+        let Some((serial, issuer)) = serial_and_issuer(certificate) else {
+            return false;
+        };
+        let mut lists = self.revocation.lists().iter();
+        lists.any(|list| list.has(serial) && (list.is_misnamed || list.issuer.is(issuer)))
+            || (!self.revoked_cas.is_empty() && self.revoked_cas.contains(&canonical(issuer)))
+    }
+
+    /// Whether all paths that were valid `at` that time are revoked `now`. `None`: there is no path.
+    fn judge(&self, chain: &[CertificateDer<'_>], at: UnixTime, now: UnixTime) -> Option<bool> {
+        let (own, intermediates) = chain.split_first()?;
+        let lists = self.revocation.valid_at(now);
+        let listed = self.verifier.listed();
+        // webpki returns only one error of all paths, and a client can provoke others.
+        let has_path = Cell::new(false);
+        let verified = self.verifier.verify(own, intermediates, at, &|path, anchor| {
+            has_path.set(true);
+            let is_revoked = lists.check_path(path, &self.rules, now) == Err(Error::CertRevoked)
+                || (self.revoked_cas.contains(&listed[anchor].facts.subject)
+                    && cut_off(listed, &lists).contains(&anchor));
+            if is_revoked { Err(Error::CertRevoked) } else { Ok(()) }
+        });
+        has_path.get().then(|| verified.is_err())
+    }
+}
+
+/// The contents of these two fields of a certificate (RFC 5280 §4.1).
+fn serial_and_issuer(certificate: &[u8]) -> Option<(&[u8], &[u8])> {
+    const VERSION: u8 = 0xa0;
+    let mut fields = der::contents(der::contents(certificate));
+    if fields.first() == Some(&VERSION) {
+        fields = der::first(fields)?.1;
+    }
+    let (serial, rest) = der::first(fields)?;
+    let (_algorithm, issuer) = der::first(rest)?;
+    Some((der::contents(serial), der::contents(issuer)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::OnRevoked;
+    use crate::clients::tests::Fixture;
+    use crate::testing::{Ca, CrlOptions, IN_2027, without_extensions};
+
+    fn closing(cas: &[&Ca], lists: &[String]) -> Fixture {
+        let mut fixture = Fixture::new(cas, lists);
+        assert!(fixture.clients.as_ref().unwrap().recheck.is_none());
+        fixture.settings.clients.on_revoked = OnRevoked::Close;
+        fixture.settings.clients.crl_expired = CrlExpired::Refuse;
+        fixture.read();
+        fixture
+    }
+
+    fn revokes(fixture: &Fixture, chain: &[CertificateDer<'_>], year: i64) -> bool {
+        let now = unix_time(IN_2027.cast_signed() + (year - 2027) * 365 * 86_400);
+        fixture.clients.as_ref().unwrap().recheck.as_ref().unwrap().revokes(chain, now)
+    }
+
+    /// All combinations of listed CAs, sent intermediates and revoked certificates, with the
+    /// handshake as the reference.
+    #[test]
+    fn a_connected_client_is_revoked_exactly_if_the_lists_now_refuse_its_handshake() {
+        let root = Ca::new("root");
+        let upper = Ca::until(2040, "upper", Some((&root, 7)));
+        let lower = Ca::until(2040, "lower", Some((&upper, 7)));
+        let cas = [&root, &upper, &lower];
+        let chain = [&lower.chain(7)[..], &[upper.certificate.der().clone()]].concat();
+        let mut verdicts = BTreeSet::new();
+        for listed in 1..8 {
+            let listed: Vec<_> =
+                (0..3).filter(|at| listed >> at & 1 == 1).map(|at| cas[at]).collect();
+            let before = Fixture::new(&listed, &[]);
+            for revoker in 0..4 {
+                let lists = [0, 1, 2].map(|at| cas[at].list(&[if at == revoker { 7 } else { 8 }]));
+                let after = closing(&listed, &lists);
+                for sent in (1..=3).map(|length| &chain[..length]) {
+                    let expected = before.verify(sent).is_ok() && after.verify(sent).is_err();
+                    assert_eq!(revokes(&after, sent, 2027), expected, "{revoker} {}", sent.len());
+                    verdicts.insert(expected);
+                }
+            }
+        }
+        assert_eq!(verdicts.len(), 2);
+    }
+
+    /// The CAs expire in 2030 and 2040, and the lists in 2049.
+    #[test]
+    fn only_an_entry_in_a_current_list_counts_whatever_else_has_expired() {
+        let root = Ca::new("root");
+        let issuing = Ca::until(2030, "issuing", Some((&root, 1)));
+        let revoked = Ca::until(2040, "revoked", Some((&root, 2)));
+        let fixture = closing(&[&root, &revoked], &[root.list(&[2]), issuing.list(&[7])]);
+        for (year, counts) in [(2027, true), (2035, true), (2045, true), (2050, false)] {
+            assert_eq!(revokes(&fixture, &issuing.chain(7), year), counts, "{year}");
+            assert_eq!(revokes(&fixture, &[revoked.client(8)], year), counts, "{year}");
+            assert!(!revokes(&fixture, &issuing.chain(8), year), "{year}");
+        }
+    }
+
+    #[test]
+    fn a_forged_list_a_namesake_and_a_removed_ca_close_nobody() {
+        let root = Ca::new("root");
+        let [ours, twin] = [1, 2].map(|serial| Ca::until(2040, "issuing", Some((&root, serial))));
+        let key_id = crate::files::facts::key_id_of(ours.certificate.der());
+        let forged = CrlOptions {
+            key_id: key_id.map(rcgen::KeyIdMethod::PreSpecified),
+            ..CrlOptions::default()
+        };
+        for (ca, list) in [
+            (&root, twin.list_with(2026, &[7], &forged)),
+            (&root, twin.list(&[7])),
+            (&twin, ours.list(&[7])),
+        ] {
+            assert!(!revokes(&closing(&[ca], &[list]), &ours.chain(7), 2027));
+        }
+    }
+
+    #[test]
+    fn neither_an_old_format_nor_further_intermediates_hide_a_revoked_client() {
+        let root = Ca::new("root");
+        let [issuing, expired] =
+            [2040, 2020].map(|year| Ca::until(year, "issuing", Some((&root, 1))));
+        let fixture = closing(&[&root], &[issuing.list(&[200])]);
+        let [own, sent] = issuing.chain(200);
+        let of_v1 = without_extensions(&own, issuing.issuer.key()).into();
+        assert!(revokes(&fixture, &[of_v1, sent.clone()], 2027));
+        let padded = [own, expired.certificate.der().clone(), sent, vec![0x30, 0].into()];
+        assert!(revokes(&fixture, &padded, 2027));
+        assert!(!revokes(&fixture, &[], 2027));
+    }
+}
