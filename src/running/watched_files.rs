@@ -1,5 +1,8 @@
 //! The admin API's side of the watch on files. `process::watch` runs the other side.
 
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tidegate_api::member_reply::FilesReply;
 use tokio::sync::{mpsc, oneshot};
@@ -11,18 +14,36 @@ pub(crate) const ANSWER_TIME: Duration = Duration::from_millis(400);
 /// As many as the admin API and the other members may have under way.
 const REQUESTS_MAX: usize = 256;
 
-/// Requests to load changed files, each as the place for its answer.
-pub(crate) type LoadRequests = mpsc::Receiver<oneshot::Sender<FilesReply>>;
+/// What is wrong with a changed file. Listeners keep count of their own unusable files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FileFault {
+    UnusableToken,
+    UnusableBrokerTls,
+    /// A failed download looks the same, and opens the listener.
+    EmptiedDenyFile,
+}
+
+/// Faults by the owner of the file, such as "pool emqx".
+type FileFaults = Arc<Mutex<BTreeMap<String, FileFault>>>;
+
+/// The watch's end of a [`FileWatchHandle`].
+pub(crate) struct FileWatchLink {
+    /// Requests to load changed files, each as the place for its answer.
+    pub(crate) requests: mpsc::Receiver<oneshot::Sender<FilesReply>>,
+    pub(crate) faults: FileFaults,
+}
 
 #[derive(Clone)]
 pub(crate) struct FileWatchHandle {
     requests: mpsc::Sender<oneshot::Sender<FilesReply>>,
+    pub(crate) faults: FileFaults,
 }
 
 impl FileWatchHandle {
-    pub(crate) fn new() -> (Self, LoadRequests) {
+    pub(crate) fn new() -> (Self, FileWatchLink) {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
-        (Self { requests }, receiver)
+        let link = FileWatchLink { requests: receiver, faults: FileFaults::default() };
+        (Self { requests, faults: Arc::clone(&link.faults) }, link)
     }
 
     /// Has the changed client CAs, revocation lists and address lists loaded, and reports those that

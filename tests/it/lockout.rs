@@ -95,7 +95,11 @@ impl Site {
 
     /// Waits until the first instance has a problem with this text, or has none.
     async fn wait_problem(&self, text: &str, is_shown: bool) {
-        let problems = async || self.tier.json(0, "/api/v1/problems").await.to_string();
+        let problems = async || {
+            // An instance collects its facts only once a second.
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            self.tier.json(0, "/api/v1/problems").await.to_string()
+        };
         wait::for_watched_file(text, problems, |all| all.contains(text) == is_shown).await;
     }
 
@@ -146,8 +150,8 @@ async fn a_ban_names_the_allow_files_that_exempt_from_it_and_applies_once_they_d
     assert!(output.contains("listener devices on lb-0, lb-1 still serves"), "{output}");
     assert_eq!(site.run("bans").await.matches("by allow_file of devices").count(), 1);
     exempt.ping().await.unwrap();
-    site.write("allow", "");
-    wait::for_watched_file("its close", async || exempt.ping().await, Result::is_err).await.ok();
+    site.write("allow", "\n");
+    exempt.closed().await.unwrap();
 }
 
 #[tokio::test]
@@ -314,4 +318,34 @@ async fn on_revoked_reaches_removed_listeners_and_the_old_process_without_a_comm
         drop(new_process);
     };
     futures_util::future::join_all(["renamed", "removed", "upgraded"].map(|one| play(one))).await;
+}
+
+#[tokio::test]
+async fn a_deny_file_that_became_empty_applies_and_is_a_problem_until_a_reload() {
+    let site = Site::start(&[LISTS]).await;
+    site.write("deny", "127.7.0.1\n");
+    run_until_loaded(&site, "reload").await;
+    site.write("deny", "# cut off here\n");
+    site.wait_problem("deny_file of listener devices has become empty", true).await;
+    assert!(login(&site.plain(0, "127.7.0.1"), "denied").await.is_some());
+    site.run("reload").await;
+    site.wait_problem("has become empty", false).await;
+}
+
+#[tokio::test]
+async fn an_unusable_token_file_or_ca_of_the_brokers_is_a_problem_until_it_is_mended() {
+    let site = Site::start(&[""]).await;
+    site.write("token", "a-token\n");
+    site.edit("admin = {", "admin = { write_token_file = 'token',");
+    site.edit("endpoints", "tls.ca = 'ca'\nendpoints");
+    site.run("reload").await;
+    for (file, good, whose) in [
+        ("token", "another\n", "admin.write_token_file"),
+        ("ca", &site.root.cert_pem, "pool brokers"),
+    ] {
+        for (content, is_problem) in [("", true), (good, false)] {
+            site.write(file, content);
+            site.wait_problem(&format!("{whose} cannot be used"), is_problem).await;
+        }
+    }
 }

@@ -6,6 +6,7 @@ use super::views::accepts_settings;
 use crate::admin::history::Baseline;
 use crate::closing::{api_key_problem, vanished_obstacle};
 use crate::running::pools::RunningPool;
+use crate::running::watched_files::FileFault;
 use std::time::{Duration, Instant};
 use tidegate_brokers::pool::{EndpointReport, Pool};
 use tidegate_relay::relay::busiest::RefusedAddress;
@@ -57,6 +58,9 @@ impl InstanceBackend {
             conditions.iter().flat_map(|pool| &pool.brokers).map(|one| one.answers).sum();
         let mut stated = self.file_problems();
         stated.extend(self.name_problems().into_iter().chain(self.store_problem()));
+        stated.extend(
+            self.files.faults.lock().iter().map(|(whose, fault)| fault_problem(whose, *fault)),
+        );
         stated.extend(self.closer.problems());
         stated.extend(pools.configured().filter_map(api_key_problem));
         let hellos = totals.iter().map(|listener| listener.tls_waiting).sum();
@@ -250,6 +254,27 @@ impl InstanceBackend {
         }
         found
     }
+}
+
+fn fault_problem(whose: &str, fault: FileFault) -> Problem {
+    let (cause, text, advice) = match fault {
+        FileFault::UnusableToken => (
+            ProblemCause::FilesRefused,
+            format!("changed {whose} cannot be used"),
+            "the former token stays valid until the file has a new one; the log names the error",
+        ),
+        FileFault::UnusableBrokerTls => (
+            ProblemCause::FilesRefused,
+            format!("changed certificate files of {whose} cannot be used"),
+            "the former ones stay in use; `tidegate reload --check` names the errors",
+        ),
+        FileFault::EmptiedDenyFile => (
+            ProblemCause::DenyFileEmpty,
+            format!("{whose} has become empty, and refuses nobody"),
+            "restore the file, or confirm the change with `tidegate reload`",
+        ),
+    };
+    Problem::new(cause, Severity::Warn, text, advice).about([whose])
 }
 
 fn client_failures(since: Instant, last: ConnectFailure) -> ClientFailures {

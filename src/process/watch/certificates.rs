@@ -12,6 +12,7 @@ use crate::config::{AdminSettings, AdminToken, Environment as _, System, files};
 use crate::process::listener_set::log_certificates;
 use crate::running::listeners::ListenerTable;
 use crate::running::pools::RunningPool;
+use crate::running::watched_files::FileFault;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -161,6 +162,27 @@ impl FileOwner {
                 self.set_mistakes(1);
                 false
             }
+        }
+    }
+
+    /// Whether a `deny_file` has lost all its entries, once `update` is applied.
+    pub(super) fn is_emptied(&self, update: Option<&FileUpdate>, was_emptied: bool) -> bool {
+        let Self::List(access_list, ListKind::Deny, _) = self else {
+            return false;
+        };
+        let Some(FileUpdate::List(Some(addresses))) = update else {
+            return was_emptied;
+        };
+        addresses.ranges() == 0
+            && (was_emptied || access_list.lists().get(ListKind::Deny).ranges() > 0)
+    }
+
+    /// What to show as a problem after a check that has ended in `state`.
+    pub(super) fn fault(&self, state: &FileState, is_emptied: bool) -> Option<FileFault> {
+        match self {
+            Self::Token(..) => state.mistake().map(|_| FileFault::UnusableToken),
+            Self::Pool(_) => state.mistake().map(|_| FileFault::UnusableBrokerTls),
+            _ => is_emptied.then_some(FileFault::EmptiedDenyFile),
         }
     }
 

@@ -10,7 +10,7 @@ use super::settled::FileState;
 use crate::admin::SharedSettings;
 use crate::running::listeners::ActiveListeners;
 use crate::running::pool_set::PoolSet;
-use crate::running::watched_files::{ANSWER_TIME, LoadRequests};
+use crate::running::watched_files::{ANSWER_TIME, FileWatchLink};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub(crate) struct FileWatch {
     checks: JoinSet<CheckResult>,
     poll_at: Instant,
     recheck_at: Option<Instant>,
-    requests: LoadRequests,
+    link: FileWatchLink,
     commands: Vec<WaitingCommand>,
 }
 
@@ -113,7 +113,7 @@ impl FileWatch {
         listeners: ActiveListeners,
         pools: PoolSet,
         admin: SharedSettings,
-        requests: LoadRequests,
+        link: FileWatchLink,
     ) -> Self {
         Self {
             listeners,
@@ -123,7 +123,7 @@ impl FileWatch {
             checks: JoinSet::new(),
             poll_at: Instant::now() + POLL_INTERVAL,
             recheck_at: None,
-            requests,
+            link,
             commands: Vec::new(),
         }
     }
@@ -132,6 +132,7 @@ impl FileWatch {
     /// former settings.
     pub(crate) fn reset(&mut self) {
         self.checks = JoinSet::new();
+        self.link.faults.lock().clear();
         for watched in self.watched.values_mut() {
             watched.running = None;
             watched.state.record_reload();
@@ -163,7 +164,7 @@ impl FileWatch {
         let wake_at = self.recheck_at.map_or(self.poll_at, |at| at.min(self.poll_at));
         tokio::select! {
             Some(result) = self.checks.join_next_with_id() => self.finish(result),
-            Some(reply) = self.requests.recv() => self.add_command(FileOwner::is_guard, ANSWER_TIME, reply),
+            Some(reply) = self.link.requests.recv() => self.add_command(FileOwner::is_guard, ANSWER_TIME, reply),
             () = sleep_about(wake_at.duration_since(Instant::now())) => {
                 let is_poll = wake_at == self.poll_at;
                 if is_poll {
@@ -244,6 +245,11 @@ impl FileWatch {
         if let Some(before) = check.hangs {
             check.owner.set_mistakes(before);
         }
+        let mut faults = self.link.faults.lock();
+        let is_emptied = check.owner.is_emptied(update.as_ref(), faults.remove(whose).is_some());
+        let fault = check.owner.fault(&state, is_emptied && !watched.state.is_confirmed());
+        faults.extend(fault.map(|fault| (whose.clone(), fault)));
+        drop(faults);
         if update.is_some_and(|update| check.owner.apply(whose, update, &self.admin)) {
             self.listeners.announce_change();
         }

@@ -20,6 +20,8 @@ pub(crate) struct FileState {
     pending: Option<PendingChange>,
     /// The stamps of files whose content is known to differ from that in force.
     differing: Stamps,
+    /// The stamps of a change that was still unread at the last reload.
+    reloaded: Option<Stamps>,
     mistakes: Vec<String>,
     is_logged: bool,
 }
@@ -67,6 +69,12 @@ impl FileState {
         self.mistakes.clear();
         self.differing.clear();
         self.is_logged = false;
+        self.reloaded = self.pending.as_ref().map(|pending| pending.stamps.clone());
+    }
+
+    /// Whether an operator has reloaded since the change that is about to be read.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.pending.as_ref().is_some_and(|pending| Some(&pending.stamps) == self.reloaded.as_ref())
     }
 
     /// Takes files with new metadata as read if their content `is_loaded` already.
@@ -185,6 +193,18 @@ mod tests {
             let state = state.check("nobody", vec![PathBuf::new()], || TIMEOUT, |_| panic!("read"));
             assert_eq!(state.is_pending(), !is_loaded);
         }
+    }
+
+    #[test]
+    fn a_reload_confirms_the_unread_change_and_no_later_one() {
+        let change = |state: FileState, file: &str| {
+            state.check("nobody", vec![file.into()], || TIMEOUT, |_| panic!("read"))
+        };
+        let mut state = change(FileState::default(), "missing");
+        assert!(!state.is_confirmed());
+        state.record_reload();
+        assert!(change(state.clone(), "missing").is_confirmed());
+        assert!(!change(state, "another").is_confirmed());
     }
 
     #[test]

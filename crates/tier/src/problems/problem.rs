@@ -129,8 +129,10 @@ pub enum ProblemCause {
     Indirect,
     /// A certificate expires soon.
     CertificateExpires,
-    /// Changed certificates or address lists cannot be used.
+    /// Changed certificates, address lists or token files cannot be used.
     FilesRefused,
+    /// A `deny_file` has become empty without a reload.
+    DenyFileEmpty,
     /// A client CA has no revocation list, while others have one.
     CrlMissing,
     /// Instances let different clients in: by their client CAs, revoked certificates, or use of address lists.
@@ -221,6 +223,7 @@ impl Problem {
             C::CertificateInvalid
             | C::CertificateExpires
             | C::FilesRefused
+            | C::DenyFileEmpty
             | C::CrlMissing
             | C::ClientsUnserved
             | C::ClientsRefused => ProblemSection::Listeners,
