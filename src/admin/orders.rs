@@ -9,7 +9,8 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::net::SocketAddr;
-use tidegate_api::bans::{BanChange, BanError, BanOrder, BannedView};
+use std::time::Duration;
+use tidegate_api::bans::{BanChange, BanError, BanOrder, BanView, BannedView};
 use tidegate_api::member_reply::BanCountReply;
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::MemberResponse;
@@ -62,6 +63,7 @@ pub(super) async fn ban(api: &AdminApi, order: &BanOrder, peer: SocketAddr) -> A
         let own = api.order(move |backend| backend.count_banned(network)).await;
         let others = others.await;
         warnings = exemption_warnings(backend.name(), own.exempt_on, &others);
+        warnings.extend(shortening_warning(order, &backend.bans()));
         let others = Box::pin(ready(others));
         counts = Some(sum_counts(backend.name(), own.connections, vec![others]).await);
     }
@@ -96,6 +98,19 @@ pub(super) async fn ban(api: &AdminApi, order: &BanOrder, peer: SocketAddr) -> A
             warnings,
         }),
     )
+}
+
+/// A new ban replaces an operator's ban of the same addresses, also one that would last longer.
+fn shortening_warning(order: &BanOrder, bans: &[BanView]) -> Option<String> {
+    let lasts = order.lasts?;
+    let cidr = order.network.to_string();
+    let former = bans.iter().find(|ban| ban.cidr == cidr && !ban.automatic)?;
+    let length = match former.left_s.map(Duration::from_secs) {
+        None => "no end".to_owned(),
+        Some(left) if left > lasts => format!("{} left", format_duration(left)),
+        Some(_) => return None,
+    };
+    Some(format!("this shortens the ban that it replaces, which had {length}"))
 }
 
 /// One warning for each listener of the tier on which a ban does not keep all its addresses out.

@@ -349,3 +349,14 @@ async fn an_unusable_token_file_or_ca_of_the_brokers_is_a_problem_until_it_is_me
         }
     }
 }
+
+#[tokio::test]
+async fn ban_says_when_it_shortens_a_ban() {
+    let site = Site::start(&[""]).await;
+    for (length, shortens) in
+        [("", false), (" --for 2h", true), (" --for 1h", true), (" --for 3h", false), ("", false)]
+    {
+        let output = site.run(&format!("ban 127.7.0.1{length}")).await;
+        assert_eq!(output.contains("warning: this shortens"), shortens, "{length}: {output}");
+    }
+}
