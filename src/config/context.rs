@@ -85,7 +85,16 @@ impl<'a> ConfigContext<'a> {
         };
         let mut declared = declared.borrow_mut();
         if declared.iter().all(|known| known.path != path) {
-            declared.push(Declaration { path, form, absent, text });
+            declared.push(Declaration { path, form, absent, text, is_secret: false });
+        }
+    }
+
+    /// Adds to the declaration of a key that it can hold a secret.
+    pub(super) fn declare_secret(&self, path: &str) {
+        if let Some(declared) = &self.declared
+            && let Some(key) = declared.borrow_mut().iter_mut().find(|key| key.path == path)
+        {
+            key.is_secret = true;
         }
     }
 

@@ -4,6 +4,8 @@
 
 use super::context::ConfigContext;
 use super::environment::System;
+use super::secrecy::{KEYS_WITH_QUERY, without_queries, without_query};
+use super::settings::Config;
 use super::table::ConfigTable;
 use serde_json::{Map, Value};
 use std::path::Path;
@@ -16,8 +18,30 @@ pub fn differences(old: &Value, new: &Value) -> Vec<ChangeView> {
     if old == new {
         return Vec::new();
     }
+    // An instance of an earlier release shows its queries.
+    let old = without_queries(old.clone());
     let mut found = Vec::new();
-    compare("", (Some(old), Some(new)), &effective_json(BASELINE), &mut found);
+    compare("", (Some(&old), Some(new)), &effective_json(BASELINE), &mut found);
+    found
+}
+
+/// The URLs that differ only in their queries, which [`differences`] cannot see.
+pub fn changed_queries(old: &Config, new: &Config) -> Vec<ChangeView> {
+    let mut found = Vec::new();
+    for pool in &new.pools {
+        let name = &pool.pool.name;
+        let Some(former) = old.pools.iter().find(|former| former.pool.name == *name) else {
+            continue;
+        };
+        for (table, key) in KEYS_WITH_QUERY {
+            let from = former.shown[table][key].as_str();
+            let to = pool.shown[table][key].as_str();
+            if from != to && from.map(without_query) == to.map(without_query) {
+                let key = format!("pools.{name}.{table}.{key}");
+                found.push(ChangeView { key, from: None, to: None });
+            }
+        }
+    }
     found
 }
 

@@ -2,8 +2,9 @@
 //! what the API shows, the reference, the JSON Schema and docs/configuration.md, which `tests/it/generated.rs` writes.
 
 use super::parse;
+use super::secrecy::{REDACTED, Secrecy};
 use super::table::ConfigTable;
-use super::value::{ConfigValue, REDACTED, unknown_word};
+use super::value::{ConfigValue, unknown_word};
 use serde::Serialize;
 use serde_json::Value as Json;
 use std::ops::RangeInclusive;
@@ -76,6 +77,8 @@ pub struct Declaration {
     pub absent: KeyDefault,
     /// What it does, and when to change it.
     pub text: &'static str,
+    /// Whether the key can hold a secret, so that no message quotes its value.
+    pub is_secret: bool,
 }
 
 type ReadFn<'k, T> = Box<dyn FnMut(&ConfigValue<'_>) -> Option<T> + 'k>;
@@ -194,6 +197,15 @@ impl<'k, T: 'k> ValueType<'k, T> {
         Self { form: self.form, read: Box::new(read), show: self.show }
     }
 
+    /// Declares that the key can hold a secret, if only by mistake. No message quotes its value.
+    pub(super) fn never_quoted(mut self) -> Self {
+        let read = move |value: &ConfigValue<'_>| {
+            value.set_secrecy(Secrecy::Secret);
+            (self.read)(value)
+        };
+        Self { form: self.form, read: Box::new(read), show: self.show }
+    }
+
     /// Reads a value, for a type that is built on this one.
     pub(super) fn parse(mut self, value: &ConfigValue<'_>) -> Option<T> {
         (self.read)(value)
@@ -206,8 +218,16 @@ impl<'k, T: 'k> ValueType<'k, T> {
         text: &'static str,
         absent: impl FnOnce(&ShowFn<'k, T>) -> KeyDefault,
     ) -> (Option<T>, ShowFn<'k, T>) {
-        let value = table.get(name, |value| (self.read)(value));
+        let mut is_secret = false;
+        let value = table.get(name, |value| {
+            let read = (self.read)(value);
+            is_secret = value.is_secret();
+            read
+        });
         table.declare(name, || (self.form, absent(&self.show), text));
+        if is_secret {
+            table.context().declare_secret(&table.path_of(name));
+        }
         table.show(name, value.as_ref().map(&self.show));
         (value, self.show)
     }

@@ -14,6 +14,7 @@ mod key;
 mod nearest;
 mod parse;
 mod resolve;
+mod secrecy;
 mod settings;
 mod syntax;
 mod table;
@@ -22,7 +23,7 @@ mod tests;
 mod value;
 mod variables;
 
-pub use difference::differences;
+pub use difference::{changed_queries, differences};
 pub(crate) use environment::within_limit;
 pub use environment::{Environment, System, files};
 pub use error::{ConfigError, ConfigErrors};

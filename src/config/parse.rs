@@ -1,6 +1,7 @@
 //! Parses names, addresses, files and secrets. Each function reports what is wrong and what is allowed.
 
 use super::environment::Environment;
+use super::secrecy::{Secrecy, is_evidently_path};
 use super::value::ConfigValue;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -28,7 +29,8 @@ pub(super) fn text(value: &ConfigValue<'_>) -> Option<String> {
 
 /// A string that is not empty and never shown.
 pub(super) fn secret(value: &ConfigValue<'_>) -> Option<Secret> {
-    let secret = text(&value.secret()).map(Secret::new)?;
+    value.set_secrecy(Secrecy::Secret);
+    let secret = text(value).map(Secret::new)?;
     let is_written_out = value.raw().as_str().is_some_and(|raw| !raw.contains("${"));
     if is_written_out {
         warn_if_exposed(value, value.context().file());
@@ -136,6 +138,7 @@ pub(super) fn readable_list(value: &ConfigValue<'_>) -> Option<PathBuf> {
 
 /// The same for a file that other users should not read.
 pub(super) fn private_file(value: &ConfigValue<'_>) -> Option<PathBuf> {
+    value.set_secrecy(Secrecy::File);
     let path = readable_file(value)?;
     warn_if_exposed(value, &path);
     Some(path)
@@ -143,6 +146,7 @@ pub(super) fn private_file(value: &ConfigValue<'_>) -> Option<PathBuf> {
 
 /// The path and the content of a text file with secrets in it.
 pub(super) fn secret_text(value: &ConfigValue<'_>) -> Option<(PathBuf, String)> {
+    value.set_secrecy(Secrecy::File);
     let (path, content) = file_content(value)?;
     warn_if_exposed(value, &path);
     match encoding::text(content) {
@@ -201,9 +205,16 @@ fn read_with(
 ) -> Option<(PathBuf, Vec<u8>)> {
     let text = value.text(A_FILE)?;
     let path = value.file_path(A_FILE)?;
-    match read(value.env(), &path) {
+    let content = read(value.env(), &path);
+    let is_missing = content.as_ref().is_err_and(|error| {
+        matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename)
+    });
+    if !is_missing || is_evidently_path(&text, value.context().folder(), value.env()) {
+        value.set_secrecy(Secrecy::Public);
+    }
+    match content {
         Ok(content) => Some((path, content)),
-        // The variable may hold the token itself instead of a path, and must not appear in a log.
+        // The value or its variable may hold the token itself instead of a path, and must not appear in a log.
         Err(error) if value.shown() != format!("{text:?}") => {
             value.wrong(format_args!("cannot read the file: {error}"), A_FILE)
         }

@@ -1,5 +1,6 @@
 //! The whole configuration after validation: the modules' own settings side by side.
 
+use super::secrecy::without_queries;
 use hickory_proto::rr::Name;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
@@ -56,7 +57,7 @@ impl Config {
         let mut shown = self.shown.clone();
         let pools = self.pools.iter();
         shown["pools"] = pools.map(|pool| (pool.pool.name.as_str(), pool.shown.clone())).collect();
-        shown
+        without_queries(shown)
     }
 
     /// Whether clients or brokers use TLS with this instance.
@@ -231,7 +232,7 @@ pub struct PoolConfig {
     pub load: Option<health::LoadSettings>,
     /// `load.tls`: for requests by https; `None` uses `tls`.
     pub load_tls: Option<tls::OutboundTls>,
-    /// The effective values, as the API shows them: see [`Config::redacted_json`].
+    /// The effective values for [`Config::redacted_json`], still with the queries of URLs.
     pub shown: Value,
 }
 

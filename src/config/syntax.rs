@@ -57,7 +57,7 @@ pub(super) fn explain(line: &str, parser_message: &str) -> Explanation {
     }
     if let Some((key, value)) = line.split_once('=')
         && is_key(key.trim())
-        && let Some(advice) = value_advice(key.trim(), value.trim())
+        && let Some(advice) = value_advice(shown_key(key.trim()), value.trim())
     {
         return of_line(advice);
     }
@@ -76,6 +76,12 @@ pub(super) fn explain(line: &str, parser_message: &str) -> Explanation {
 fn is_key(text: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     !text.is_empty() && text.chars().all(is_part)
+}
+
+/// The key for a message. A secret in base64 on a line of its own looks like a key with its `=`.
+fn shown_key(key: &str) -> &str {
+    let name = key.rsplit('.').next().unwrap_or_default();
+    if name.contains(|c: char| c.is_ascii_uppercase()) { "KEY" } else { key }
 }
 
 /// A value that looks like text, but is not a TOML string.

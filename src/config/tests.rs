@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 /// A host without files, on which 1256 descriptors are enough for 500 connections, or 499 beside the probe of a broker.
-struct BareHost;
+pub(super) struct BareHost;
 
 impl Environment for BareHost {
     fn variable(&self, _: &str) -> Option<String> {
@@ -41,7 +41,7 @@ impl Environment for BareHost {
 }
 
 /// Reads one listener and one pool with more keys, which "; " separates. Those of the two begin with `listener.` and `pool.`.
-fn load(keys: &str) -> Result<LoadedConfig, ConfigErrors> {
+pub(super) fn load(keys: &str) -> Result<LoadedConfig, ConfigErrors> {
     let mut top = vec!["pools.p.endpoints = ['127.0.0.11:1883']".to_owned()];
     let mut listener = vec!["[[listeners]]", "bind = '127.0.0.1:1883'", "pool = 'p'"];
     for key in keys.split("; ") {

@@ -3,16 +3,15 @@
 use super::context::ConfigContext;
 use super::environment::Environment;
 use super::nearest::did_you_mean;
+use super::secrecy::{REDACTED, Secrecy, without_credentials};
 use super::table::{ConfigTable, join, without_indexes};
-use super::variables;
+use super::variables::{self, VariableError};
+use std::cell::Cell;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
-
-/// The placeholder for a secret.
-pub(super) const REDACTED: &str = "[redacted]";
 
 /// Longest value that is shown in a message, in characters.
 const SHOWN_CHARS_MAX: usize = 60;
@@ -24,7 +23,7 @@ pub(super) struct ConfigValue<'a> {
     pattern: String,
     line: usize,
     raw: &'a DeValue<'a>,
-    secret: bool,
+    secrecy: Cell<Secrecy>,
 }
 
 impl<'a> ConfigValue<'a> {
@@ -35,7 +34,7 @@ impl<'a> ConfigValue<'a> {
         (offset, raw): (usize, &'a DeValue<'a>),
     ) -> Self {
         let line = context.record_line(&path, offset);
-        Self { context, path, pattern, line, raw, secret: false }
+        Self { context, path, pattern, line, raw, secrecy: Cell::new(Secrecy::Public) }
     }
 
     /// A placeholder for any value while declarations are collected.
@@ -46,7 +45,7 @@ impl<'a> ConfigValue<'a> {
     ) -> Self {
         static NOTHING: LazyLock<DeValue<'static>> =
             LazyLock::new(|| DeValue::Table(DeTable::new()));
-        Self { context, path, pattern, line: 0, raw: &NOTHING, secret: false }
+        Self { context, path, pattern, line: 0, raw: &NOTHING, secrecy: Cell::new(Secrecy::Public) }
     }
 
     /// The value as the parser gave it.
@@ -66,10 +65,18 @@ impl<'a> ConfigValue<'a> {
         self.context.env()
     }
 
-    /// The same value, never shown in a message.
-    pub(super) fn secret(&self) -> Self {
-        let (path, pattern) = (self.path.clone(), self.pattern.clone());
-        Self { path, pattern, secret: true, ..*self }
+    /// Sets whether further messages may quote the value, its items and its members.
+    pub(super) fn set_secrecy(&self, secrecy: Secrecy) {
+        self.secrecy.set(secrecy);
+    }
+
+    pub(super) fn is_secret(&self) -> bool {
+        self.secrecy.get() != Secrecy::Public
+    }
+
+    /// An item or a member, which is as secret as this value.
+    fn part(&self, path: String, pattern: String, raw: (usize, &'a DeValue<'a>)) -> Self {
+        Self { secrecy: self.secrecy.clone(), ..Self::new(self.context, path, pattern, raw) }
     }
 
     /// The path of a file or folder, which may be missing.
@@ -77,6 +84,10 @@ impl<'a> ConfigValue<'a> {
         let text = self.text(allowed)?;
         if text.is_empty() {
             return self.wrong("is empty", allowed);
+        }
+        // Later messages name the whole path.
+        if text.contains("://") && without_credentials(&text) != text {
+            return self.wrong("is a URL", allowed);
         }
         Some(self.resolve(&text))
     }
@@ -89,14 +100,22 @@ impl<'a> ConfigValue<'a> {
     /// The value for a message, as the file has it: variables are not expanded here, so that a secret that came in
     /// through one cannot come out through a message.
     pub(super) fn shown(&self) -> String {
-        if self.secret {
+        let is_hidden = match self.secrecy.get() {
+            Secrecy::Public => false,
+            Secrecy::File => !self.raw.as_str().is_some_and(variables::is_variable),
+            Secrecy::Secret => true,
+        };
+        if is_hidden {
             return REDACTED.to_owned();
         }
         match self.raw {
-            DeValue::String(text) if text.chars().count() > SHOWN_CHARS_MAX => {
-                format!("{:?}...", text.chars().take(SHOWN_CHARS_MAX).collect::<String>())
+            DeValue::String(text) => {
+                let text = without_credentials(text);
+                match text.char_indices().nth(SHOWN_CHARS_MAX) {
+                    Some((end, _)) => format!("{:?}...", &text[..end]),
+                    None => format!("{text:?}"),
+                }
             }
-            DeValue::String(text) => format!("{text:?}"),
             DeValue::Integer(number) => number.to_string(),
             DeValue::Float(number) => number.to_string(),
             DeValue::Boolean(yes) => yes.to_string(),
@@ -142,6 +161,13 @@ impl<'a> ConfigValue<'a> {
         };
         match variables::expand(text, |name| self.context.env().variable(name)) {
             Ok(text) => Some(text),
+            // Within a word, what looks like a variable may be a part of a password.
+            Err(VariableError::Unset(name))
+                if self.is_secret()
+                    && !text.split([' ', '/', '.']).any(|word| word == format!("${{{name}}}")) =>
+            {
+                self.mistake(VariableError::Unset(REDACTED.to_owned()))
+            }
             Err(error) => self.mistake(error),
         }
     }
@@ -157,7 +183,7 @@ impl<'a> ConfigValue<'a> {
         };
         let item = |(index, item): (usize, &'a Spanned<DeValue<'a>>)| {
             let path = format!("{}[{index}]", self.path);
-            Self::new(self.context, path, self.pattern.clone(), (item.span().start, item.get_ref()))
+            self.part(path, self.pattern.clone(), (item.span().start, item.get_ref()))
         };
         Some(items.iter().enumerate().map(item).collect())
     }
@@ -174,7 +200,7 @@ impl<'a> ConfigValue<'a> {
         let member = |(name, value): (&'a Spanned<DeString<'a>>, &'a Spanned<DeValue<'a>>)| {
             let path = join(&self.path, name.get_ref());
             let value = (name.span().start, value.get_ref());
-            let value = Self::new(self.context, path, pattern.clone(), value);
+            let value = self.part(path, pattern.clone(), value);
             (name.get_ref().as_ref(), value)
         };
         Some(self.entries()?.iter().map(member).collect())
@@ -212,6 +238,8 @@ impl<'a> ConfigValue<'a> {
                 );
                 items.first()?.get_ref().as_table()
             }
+            // The string may have all that was meant for the table, with its secrets.
+            DeValue::String(_) => self.mistake("is a string; write a table, { key = value, ... }"),
             _ => self.wrong_type("write a table, { key = value, ... }"),
         }
     }

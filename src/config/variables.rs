@@ -49,6 +49,11 @@ pub(super) fn expand(
     Ok(expanded)
 }
 
+/// Whether the text is one variable and nothing else.
+pub(super) fn is_variable(text: &str) -> bool {
+    text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')).is_some_and(is_name)
+}
+
 /// A portable name (POSIX.1-2017 §8.1), lower case included.
 fn is_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')

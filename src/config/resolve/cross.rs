@@ -5,6 +5,7 @@ use super::pool::AFFINITIES;
 use super::{ConflictIndex, ListenerSettings, addresses, capacity, deadlines, legacy, timeouts};
 use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
+use crate::config::secrecy::without_credentials;
 use crate::config::settings::{Config, PoolConfig};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
@@ -84,6 +85,7 @@ fn fallbacks(context: &ConfigContext<'_>, pools: &[PoolConfig]) {
         if !next.contains_key(fallback) {
             let known = pools.iter().map(|pool| pool.pool.name.as_str()).filter(|name| name != own);
             let suggestion = did_you_mean(fallback, known.take(COMPARED_MAX));
+            let fallback = without_credentials(fallback);
             let message = format_args!(
                 "no such pool (\"{fallback}\"); write the name of another one{suggestion}"
             );

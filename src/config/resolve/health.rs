@@ -5,8 +5,8 @@ use super::{ConfigValue, routing};
 use crate::config::key::{
     KeyReader, TEXT, ValueForm, ValueType, boolean, duration, integer, secret, text, word, word_of,
 };
+use crate::config::secrecy::REDACTED;
 use crate::config::table::ConfigTable;
-use crate::config::value::REDACTED;
 use hyper::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING};
 use serde::Serialize;
 use serde_json::Value as Json;
@@ -242,7 +242,9 @@ fn http(keys: &ProbeKeys<'_, '_>) -> Probe {
     };
     let headers = keys.key(
         "headers",
-        ValueType::shown(ValueForm::Members(Box::new(TEXT)), headers, names).or_empty("{ authorization = \"Basic ${EMQX_API_KEY}\" }"),
+        ValueType::shown(ValueForm::Members(Box::new(TEXT)), headers, names)
+            .never_quoted()
+            .or_empty("{ authorization = \"Basic ${EMQX_API_KEY}\" }"),
         "For the http probe: more headers of the request, by name. Their values are never shown. Default: none. Set it where the API \
          requires a login.",
     );
@@ -270,6 +272,10 @@ fn headers(value: &ConfigValue<'_>) -> Option<HeaderMap> {
         Some((name, text))
     };
     let members = value.members()?;
+    // A message about one header has its name in the key path.
+    if members.iter().any(|(name, _)| name.contains([':', '='])) {
+        return value.mistake("has a whole header as a name; write { name = \"value\" }");
+    }
     if members.len() > HEADERS_MAX {
         return value.mistake(format_args!("has more than {HEADERS_MAX} headers"));
     }

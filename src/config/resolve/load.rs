@@ -67,6 +67,7 @@ fn settings(table: &ConfigTable<'_>) -> Option<LoadSettings> {
     let url = table.key(
         "url",
         ValueType::shown(ValueForm::Text(r"^https?://\{address\}"), load_url, Url::to_text)
+            .never_quoted()
             .unless_wrong(Url { is_https: false, port: 18_083, path }),
         "Where each broker publishes its load. {address} stands for the address of the broker.",
     );
@@ -103,7 +104,7 @@ fn login(table: &ConfigTable<'_>) -> Option<Login> {
     );
     let user = table.key(
         "user",
-        ValueType::custom(ValueForm::Text("^[^:]+$"), user).option("\"tidegate\""),
+        ValueType::custom(ValueForm::Text("^[^:]+$"), user).never_quoted().option("\"tidegate\""),
         "Name of an API key of EMQX, or another user name for basic authentication. With password_file, it replaces token_file.",
     );
     let password = table.key(

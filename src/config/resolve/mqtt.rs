@@ -5,8 +5,8 @@ use super::parse::{self, s};
 use crate::config::key::{
     TEXT, ValueForm, ValueType, boolean, duration, integer, list, size, word,
 };
+use crate::config::secrecy::REDACTED;
 use crate::config::table::ConfigTable;
-use crate::config::value::REDACTED;
 use serde_json::Value as Json;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tidegate_relay::relay::MqttRules;
 use tidegate_runtime::units::format_duration;
 use tidegate_wire::mqtt::guard::PacketLimits;
-use tidegate_wire::mqtt::rewrite::TemplateField;
+use tidegate_wire::mqtt::rewrite::{TemplateError, TemplateField};
 use tidegate_wire::mqtt::{DenyRules, Pattern, Rewrite, Template, Version};
 
 /// Whether the keep-alive is clamped to the maximum for clients that can be informed.
@@ -86,7 +86,7 @@ fn rewrite(table: &ConfigTable<'_>) -> Rewrite {
         ),
         password: table.key(
             "password",
-            ValueType::shown(TEXT, template, secret).option("\"{fingerprint}\""),
+            ValueType::shown(TEXT, template, secret).never_quoted().option("\"{fingerprint}\""),
             "Template for the password. Default: as the client sent it.",
         ),
         client_id: table.key(
@@ -97,6 +97,7 @@ fn rewrite(table: &ConfigTable<'_>) -> Rewrite {
         user_properties: table.key(
             "user_properties",
             ValueType::shown(ValueForm::Members(Box::new(TEXT)), properties, shown)
+                .never_quoted()
                 .or_empty("{ serial = \"{serial}\" }"),
             "Templates for user properties by name, for clients of MQTT 5.0. They replace properties of the client with the same name. \
              Default: none.",
@@ -108,6 +109,9 @@ fn template(value: &ConfigValue<'_>) -> Option<Template> {
     let text = value.text("write a text with fields in it, such as \"{cn}\"")?;
     match text.parse() {
         Ok(template) => Some(template),
+        Err(TemplateError::Unknown(_)) if value.is_secret() => {
+            value.wrong("not a template", TemplateError::Unknown(REDACTED.to_owned()))
+        }
         Err(error) => value.wrong("not a template", error),
     }
 }

@@ -184,7 +184,7 @@ fn upstream(table: &ConfigTable<'_>) -> WsUpstream {
         ),
         headers: table.key(
             "headers",
-            list(ValueType::custom(TEXT, copied_header)).or(Vec::new()),
+            list(ValueType::custom(TEXT, copied_header)).never_quoted().or(Vec::new()),
             "Names of headers that are copied from the client's request, such as \"cookie\". Headers of the handshake and \
              X-Forwarded-* cannot be copied.",
         ),

@@ -87,6 +87,7 @@ fn read(
         return Err(ReloadError::Restart(fixed));
     }
     changes.extend(changed_secrets(old, &config));
+    changes.extend(config::changed_queries(old, &config));
     let listeners =
         listener_set::prepare(active, &config, workers, &mut InheritedSockets::default());
     let listeners = listeners.map_err(ReloadError::Listeners)?;

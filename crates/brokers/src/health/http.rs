@@ -129,8 +129,13 @@ async fn query_fallback(
     if response.status == StatusCode::OK {
         Ok(ProbeResult::Up(response.took))
     } else {
-        Err(ProbeError::BadResponse(format!("{path}: {}", describe(&response))))
+        Err(ProbeError::BadResponse(format!("{}: {}", without_query(path), describe(&response))))
     }
+}
+
+/// The path for the log and the API. Its query may have a token.
+fn without_query(path: &str) -> &str {
+    path.split_once('?').map_or(path, |(path, _)| path)
 }
 
 fn describe(response: &ProbeResponse) -> String {
@@ -184,7 +189,7 @@ pub(super) async fn request<T>(
         .header(USER_AGENT, "tidegate")
         .header(CONNECTION, "close")
         .body(Empty::<Bytes>::new())
-        .map_err(|_| ProbeError::Local(format!("{path} is no path of a URL")))?;
+        .map_err(|_| ProbeError::Local(format!("{} is no path of a URL", without_query(path))))?;
     request.headers_mut().extend(headers);
 
     let stream = dial::open(addr, connect_options, deadline).await?;
@@ -386,10 +391,10 @@ mod tests {
                 let first = fake.serve(is_complete, NOT_FOUND).await;
                 (first, fake.serve(is_complete, second).await)
             };
-            let (received, result) =
-                tokio::join!(served, probe(&target, default_probe(), &deadline));
+            let with_token = HttpProbe { fallback_path: Some("/status?t=1"), ..default_probe() };
+            let (received, result) = tokio::join!(served, probe(&target, with_token, &deadline));
             assert!(received.0.starts_with(b"GET /check "));
-            assert!(received.1.starts_with(b"GET /status "));
+            assert!(received.1.starts_with(b"GET /status?t=1 "));
             match expected {
                 None => assert!(matches!(result, Ok(ProbeResult::Up(_))), "{result:?}"),
                 Some(reason) => assert_eq!(result.unwrap_err().to_string(), reason),

@@ -26,7 +26,7 @@ pub struct Rewrite {
 /// If the text also contains a field that the client chooses, the end of a trusted field (certificate or address) must be unambiguous. With
 /// `{cn}-{client_id}`, device `a` with client id `b-c` would get the same result as device `a-b` with client id `c`, and take over its
 /// session. There must therefore be a text between them, and a client whose trusted field contains that text is rejected.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Template(Vec<TemplatePart>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,6 +142,18 @@ pub enum RewriteError {
     TooLong(#[from] EncodeError),
 }
 
+impl RewriteError {
+    /// The error without any text of the template.
+    fn redacted(self) -> Self {
+        match self {
+            Self::Ambiguous { field, .. } => {
+                Self::Ambiguous { field, text: "[redacted]".to_owned() }
+            }
+            other => other,
+        }
+    }
+}
+
 impl FromStr for Template {
     type Err = TemplateError;
 
@@ -197,6 +209,13 @@ impl Separator<'_> {
         } else {
             format!("{text}{value}").rfind(text) == Some(0)
         }
+    }
+}
+
+/// Shows only the fields, because the text around them may be a password.
+impl fmt::Debug for Template {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.fields()).finish_non_exhaustive()
     }
 }
 
@@ -318,7 +337,8 @@ impl Rewrite {
             let template = template.as_ref();
             template.map(|template| template.fill(connect, context)).transpose()
         };
-        let (username, password) = (fill(&self.username)?, fill(&self.password)?);
+        let username = fill(&self.username)?;
+        let password = fill(&self.password).map_err(RewriteError::redacted)?;
         let client_id = fill(&self.client_id)?;
         let properties = self.properties(connect, context)?;
         let rewritten = Connect {

@@ -66,6 +66,13 @@ fn no_device_takes_the_session_of_another_by_the_id_that_it_chooses() {
     }
 }
 
+#[test]
+fn a_refusal_has_no_text_of_the_password() {
+    let rewrite = Rewrite { password: Some(template("{cn}er-7{client_id}")), ..Rewrite::default() };
+    let error = rewritten(&rewrite, Some(&subject())).unwrap_err().to_string();
+    assert!(!error.contains("er-7"), "{error}");
+}
+
 /// MQTT 5.0, client id `c`, user name `admin`, user properties `cn` and `site`.
 const CONNECT: &[u8] = b"\x10\x2b\x00\x04MQTT\x05\x82\x00\x3c\x16\x26\x00\x02cn\x00\x05admin\x26\x00\x04site\x00\x01x\x00\x01c\x00\x05admin";
 
