@@ -39,6 +39,8 @@ impl FakeEnvironment {
                 format!("# ours\n\n{GOOD_KEY}\n  {OTHER_KEY} # the old one\n")
             }
             "allow.cidr" | "deny.cidr" => "# ours\n10.0.0.0/8 ; and\n".to_owned(),
+            "ipv4.cidr" => "0.0.0.0/0\n".to_owned(),
+            "everyone.cidr" => "0.0.0.0/0\n::/0\n".to_owned(),
             "comments.keys" => "# none yet\n".to_owned(),
             "broken.keys" => {
                 format!("{GOOD_KEY}\nhunter2\n# fine\n{}=\nhunter2!\n", &GOOD_KEY[..39])
@@ -472,6 +474,36 @@ fn variables_reach_the_settings() {
         panic!("{:?}", pool.health.probe);
     };
     assert_eq!(login.password.as_ref().map(Secret::expose), Some("correct horse"));
+}
+
+#[test]
+fn limits_from_which_allow_file_exempts_every_client_give_a_warning() {
+    let limit = "max_connections_per_address = 2";
+    let proxied = "source.concurrent = 2\naccept_proxy.from = ['10.0.0.1']";
+    for (bind, allow, deny, keys, expected) in [
+        ("0.0.0.0", "allow", "everyone", limit, Some("max_connections_per_address")),
+        ("0.0.0.0", "allow", "ipv4", "source.concurrent = 2", Some("source.concurrent")),
+        ("0.0.0.0", "ipv4", "", "source.connects_per_second = 2", Some("connects_per_second")),
+        ("[::]", "everyone", "deny", "[bans]\nflaps = 9", Some("[bans]")),
+        ("0.0.0.0", "allow", "everyone", proxied, Some("source.concurrent")),
+        ("0.0.0.0", "allow", "ipv4", proxied, None),
+        ("0.0.0.0", "allow", "everyone", "source.username_concurrent = 2", None),
+        ("0.0.0.0", "allow", "deny", limit, None),
+        ("[::]", "allow", "ipv4", limit, None),
+        ("[::]", "allow", "everyone", limit, None),
+    ] {
+        let deny =
+            if deny.is_empty() { String::new() } else { format!("deny_file = '{deny}.cidr'") };
+        let text = format!(
+            "pools.p.endpoints = ['127.0.0.11:2883']\n[[listeners]]\nbind = '{bind}:1883'\n\
+             allow_file = '{allow}.cidr'\n{deny}\n{keys}"
+        );
+        let warnings = load_text(&text).unwrap().warnings;
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{text}\n{warnings:?}");
+        if let Some(key) = expected {
+            assert!(warnings[0].message.contains(&format!("{key} applies to nobody")), "{text}");
+        }
+    }
 }
 
 #[test]

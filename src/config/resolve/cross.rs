@@ -2,7 +2,9 @@
 
 use super::listener::COMPARED_MAX;
 use super::pool::AFFINITIES;
-use super::{ConflictIndex, ListenerSettings, addresses, capacity, deadlines, legacy, timeouts};
+use super::{
+    ConflictIndex, ListenerSettings, addresses, capacity, deadlines, exemptions, legacy, timeouts,
+};
 use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
 use crate::config::secrecy::without_credentials;
@@ -37,6 +39,7 @@ pub(super) fn check(
     let pools = config.pools.iter();
     let pools: HashMap<_, _> = pools.map(|pool| (&pool.pool.name, pool)).collect();
     for (path, listener) in listeners {
+        exemptions::check(context, config, path, listener);
         if let Some(pool) = pools.get(&listener.pool) {
             timeouts::check(context, path, listener, pool);
         }

@@ -9,6 +9,7 @@ pub(super) mod capacity;
 mod cluster;
 mod cross;
 mod deadlines;
+mod exemptions;
 mod former;
 mod goodbye;
 mod health;

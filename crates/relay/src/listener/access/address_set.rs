@@ -70,6 +70,26 @@ impl AddressSet {
         }
     }
 
+    /// Whether each address of a network is in this set or in the other one.
+    pub fn covers_with(&self, other: &Self, network: Network) -> bool {
+        match network.bounds() {
+            NetworkBounds::V4(first, last) => has_no_gap(first.into(), last.into(), |address| {
+                let address = u32::try_from(address).ok()?;
+                self.v4.end_of(address).max(other.v4.end_of(address)).map(u128::from)
+            }),
+            NetworkBounds::V6(first, last) => has_no_gap(first, last, |address| {
+                self.end_of_v6(address).max(other.end_of_v6(address))
+            }),
+        }
+    }
+
+    /// The last address of a range that contains this IPv6 address.
+    fn end_of_v6(&self, address: u128) -> Option<u128> {
+        let wide = self.v6.end_of(upper_half(address));
+        let wide = wide.map(|end| (u128::from(end) << 64) | u128::from(u64::MAX));
+        wide.max(self.v6_narrow.end_of(address))
+    }
+
     /// Number of ranges. Networks that overlap or touch are one range.
     pub fn ranges(&self) -> usize {
         self.v4.ends.len() + self.v6.ends.len() + self.v6_narrow.ends.len()
@@ -79,6 +99,17 @@ impl AddressSet {
     pub fn bytes(&self) -> usize {
         self.v4.bytes() + self.v6.bytes() + self.v6_narrow.bytes()
     }
+}
+
+/// Whether ranges reach from `first` to `last`. `end_of` finds the end of a range around a number.
+fn has_no_gap(mut first: u128, last: u128, end_of: impl Fn(u128) -> Option<u128>) -> bool {
+    while let Some(end) = end_of(first) {
+        if end >= last {
+            return true;
+        }
+        first = end + 1;
+    }
+    false
 }
 
 fn upper_half(bits: u128) -> u64 {
@@ -151,9 +182,14 @@ where
     }
 
     fn covers(&self, first: T, last: T) -> bool {
-        let begun = self.ends.partition_point(|(begin, _)| *begin <= first);
-        let nearest = begun.checked_sub(1).and_then(|index| self.ends.get(index));
-        nearest.is_some_and(|(_, end)| last <= *end)
+        self.end_of(first).is_some_and(|end| last <= end)
+    }
+
+    /// The last number of the range that contains this one.
+    fn end_of(&self, number: T) -> Option<T> {
+        let begun = self.ends.partition_point(|(begin, _)| *begin <= number);
+        let (_, end) = *self.ends.get(begun.checked_sub(1)?)?;
+        (number <= end).then_some(end)
     }
 
     fn bytes(&self) -> usize {
@@ -169,6 +205,22 @@ mod tests {
 
     fn set(networks: &[&str]) -> AddressSet {
         networks.iter().map(|text| text.parse::<Network>().unwrap()).collect()
+    }
+
+    #[test]
+    fn two_sets_cover_a_network_unless_an_address_is_in_neither() {
+        for (one, other, network, expected) in [
+            (&["10.0.0.0", "10.0.0.2/31"][..], "10.0.0.1", "10.0.0.0/30", true),
+            (&["10.0.0.0", "10.0.0.3"], "10.0.0.1", "10.0.0.0/30", false),
+            (&["10.0.0.0", "10.0.0.2"], "10.0.0.1", "10.0.0.0/30", false),
+            (&["::/1"], "8000::/1", "::/0", true),
+            (&["1::/64", "1:0:0:1:8000::/65"], "1:0:0:1::/65", "1::/63", true),
+            (&["1::/64", "1:0:0:1:8000::/65"], "1:0:0:1::/66", "1::/63", false),
+            (&[], "::/0", "0.0.0.0/0", false),
+        ] {
+            let is_covered = set(one).covers_with(&set(&[other]), network.parse().unwrap());
+            assert_eq!(is_covered, expected, "{one:?} {other}");
+        }
     }
 
     #[test]
