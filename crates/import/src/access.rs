@@ -6,6 +6,10 @@ use crate::ranges::{IpRangeSet, UndecidedRanges};
 use std::fmt::{self, Write as _};
 use tidegate_wire::network::Network;
 
+/// Most networks in a `deny_file` that stands for "all others". One IPv6 address can take 128 of
+/// them, and with many more, the file would exceed the 64 MiB that tidegate reads.
+const COMPLEMENT_MAX: usize = 1_000_000;
+
 /// The addresses that a rule matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AddressMatch {
@@ -133,6 +137,10 @@ impl AccessRules {
             let text = "its addresses are copied; later changes to this file have no effect";
             listener.notes.explain(listener.pos, file, text);
         }
+        if let [Some(_), _] = lists {
+            let text = "its addresses are exempt from all limits per address, and from bans (docs/storms-and-bans.md)";
+            listener.notes.explain(listener.pos, "allow_file", text);
+        }
         for (verb, list) in ["allow", "deny"].into_iter().zip(lists) {
             let path = list.map(|list| match list {
                 AccessFile::Kept(path) => path,
@@ -144,7 +152,8 @@ impl AccessRules {
         }
     }
 
-    /// `allow_file` and `deny_file`. The first also exempts from the limits for each address, so with limits it has only such addresses.
+    /// `allow_file` and `deny_file`. The first also exempts from bans and from the limits for each
+    /// address, so "only these addresses" becomes a `deny_file` of all others.
     fn lists(&self) -> [Option<AccessFile>; 2] {
         let refused = self.refused();
         let served = refused.complement();
@@ -159,12 +168,12 @@ impl AccessRules {
         if deny.is_some() || refused.is_empty() {
             return [None, deny];
         }
-        let is_shorter = !served.is_empty() && served.networks().len() < refused.networks().len();
-        let allow = self.kept(AccessVerdict::Accept, |set| *set == served);
-        match allow.or_else(|| new(&served).filter(|_| is_shorter)) {
-            Some(allow) => [Some(allow), new(&IpRangeSet::all())],
-            None => [None, new(&refused)],
+        let others = refused.networks();
+        if others.len() <= COMPLEMENT_MAX || others.len() <= served.networks().len() {
+            return [None, Some(AccessFile::New(others))];
         }
+        let allow = self.kept(AccessVerdict::Accept, |set| *set == served);
+        [allow.or_else(|| new(&served)), new(&IpRangeSet::all())]
     }
 
     /// A file of the operator that lists addresses with this verdict, and whose content fits.
@@ -254,15 +263,28 @@ mod tests {
     }
 
     #[test]
+    fn a_complement_that_is_too_long_to_load_is_not_written() {
+        let hosts = (1..=10_000).map(|host| format!("{host:x}::1").parse().unwrap());
+        let mut rules = AccessRules::default();
+        rules.add(AccessVerdict::Accept, AddressMatch::new(IpRangeSet::new(hosts)));
+        add(&mut rules, "deny all");
+        let [Some(AccessFile::New(allow)), Some(AccessFile::New(deny))] = rules.lists() else {
+            panic!("a list is missing");
+        };
+        assert_eq!([allow.len(), deny.len()], [10_000, 2]);
+    }
+
+    #[test]
     fn the_first_rule_that_matches_decides() {
-        let everyone = "0.0.0.0/0 ::/0";
+        let others = "0.0.0.0/5 8.0.0.0/7 11.0.0.0/8 12.0.0.0/6 16.0.0.0/4 32.0.0.0/3 64.0.0.0/2 128.0.0.0/1 ::/0";
+        let with_half = others.replace(" 11.", " 10.0.0.0/9 11.");
         for (text, expected) in [
             ("deny 10.1.2.3", ["-", "10.1.2.3"]),
             ("deny office", ["-", "file office"]),
-            ("deny !office", ["file office", everyone]),
-            ("allow office; deny all", ["file office", everyone]),
-            ("allow 10.0.0.0/8; deny all", ["10.0.0.0/8", everyone]),
-            ("deny 10.0.0.0/9; allow office; deny all", ["10.128.0.0/9", everyone]),
+            ("deny !office", ["-", others]),
+            ("allow office; deny all", ["-", others]),
+            ("allow 10.0.0.0/8; deny all", ["-", others]),
+            ("deny 10.0.0.0/9; allow office; deny all", ["-", with_half.as_str()]),
             ("allow 10.0.0.1; deny 10.0.0.0/31", ["-", "10.0.0.0"]),
             ("allow office", ["-", "-"]),
             ("allow 10.0.0.1; deny office; limit all", ["10.0.0.1", "file office"]),

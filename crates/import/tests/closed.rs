@@ -113,7 +113,7 @@ fn rules_of_haproxy_are_exact_or_close_their_listener() {
         ("content accept if ROOT; content reject", None),
         ("content accept if { novel }", Some("bind")),
         ("connection reject if ROOT", None),
-        ("connection reject unless lan || { src 0.0.0.0/1 }", Some("\n0.0.0.0/1\n")),
+        ("connection reject unless lan || { src 0.0.0.0/1 }", Some("\n128.0.0.0/1\n::/0\n")),
         (
             "connection accept if lan; content reject if { src 10.1.0.0/16 }",
             Some("\n10.1.0.0/16\n"),
