@@ -83,6 +83,7 @@ VALUES = RELEASED_VALUES | {
     "splits and evacuations": {"brokers": {"routingTopic": "tidegate/probe", "emptyCutOffAfter": "1m", "emptyEvacuatingAfter": "5s"}},
     "EMQX's operator, with an API key": {"brokers": {"apiKeySecret": "emqx-key", "httpPort": 28083}},
     "a read-only token": {"readToken": True, "podMonitor": {"enabled": True}},
+    "client certificates": releases.MUTUAL_TLS,
     "IPv6": {"ipv6": True},
     "IPv6 on the nodes' network": {"ipv6": True, "hostNetwork": True},
     "any key": {
@@ -118,6 +119,7 @@ VALUES = RELEASED_VALUES | {
 # Invalid values, and a word that the error message has to contain.
 REFUSED = [
     ({"replica": 3}, "replica"),
+    ({"service": {"mqttPort": 0}, "tls": {"secretName": ""}}, "mqttPort"),
     ({"kind": "StatefulSet"}, "kind"),
     ({"brokers": {"proxyProtocol": "v3"}}, "proxyProtocol"),
     ({"brokers": {"port": 70000}}, "port"),
@@ -203,6 +205,7 @@ def configuration(where, text, tidegate, is_ipv6=False):
         paths = {"/etc/tidegate/secrets": "s", "/etc/tidegate/emqx": "s", "/etc/tidegate/tls": "t", "/run/secrets": "s"}
         for path, there in paths.items():
             text = text.replace(path, str(folder / there))
+        text = text.replace("/etc/tidegate/clients/devices.crt", str(ROOT / "tests/fixtures/tls/two-cas.crt"))
         for there in ("s", "t"):
             (folder / there).mkdir()
             subprocess.run(
@@ -303,6 +306,7 @@ def check_helm(tidegate):
         releases.bad_configuration,
         releases.autoscaling,
         releases.settings,
+        releases.mutual_tls,
         releases.evacuations,
         releases.monitoring,
         releases.tokens,

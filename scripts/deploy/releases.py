@@ -19,6 +19,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/tidegate"
 # The chart of c892cfc.
 RELEASED = ROOT / "tests/fixtures/released/chart"
+MUTUAL_TLS = yaml.safe_load((CHART / "values-mtls.yaml").read_text())
 LOOKUP = "lookup (index . 1) (index . 2) (first .).Release.Namespace (index . 3)"
 FROM_FILE = 'get ((first .).Files.Get "cluster.json" | fromJson) (printf "%s/%s" (index . 2) (index . 3)) | default dict'
 
@@ -173,6 +174,24 @@ def settings() -> Iterator[str]:
     yield from lost(listener | {"name": "mqtt", "bind": "0.0.0.0:1883"}, found["listeners"][0])
     if emqx["health"] != {"probe": "http"}:
         yield f"null removes no key: {emqx['health']}"
+
+
+def mutual_tls() -> Iterator[str]:
+    """The example leaves no way in without a certificate, and its files can be replaced."""
+    objects = render(MUTUAL_TLS)
+    for listener in configuration(objects)["listeners"]:
+        if "client_ca" not in listener.get("tls", {}):
+            yield f"the listener {listener['name']} demands no certificate"
+    (container,) = objects["Deployment/tidegate"]["spec"]["template"]["spec"]["containers"]
+    for where, ports in (
+        ("the Service", objects["Service/tidegate"]["spec"]["ports"]),
+        ("the NetworkPolicy", objects["NetworkPolicy/tidegate"]["spec"]["ingress"][0]["ports"]),
+        ("the pod", container["ports"]),
+    ):
+        if any("mqtt" in port.values() for port in ports):
+            yield f"{where} has the plain port"
+    if any("subPath" in mount for mount in container["volumeMounts"]):
+        yield "a file that is mounted with subPath is never updated"
 
 
 def evacuations() -> Iterator[str]:

@@ -81,7 +81,8 @@ drainRate: 1000
 #   settings:
 #     log: {format: json}
 #     pools: {emqx: {affinity: client-id}}
-#     listeners: {mqtts: {tls: {client_ca: /etc/tidegate/ca/ca.crt}}}
+#     listeners: {mqtts: {tls: {min_version: "1.3"}}}
+# values-mtls.yaml is an example with client certificates.
 settings: {}
 # `helm upgrade` first runs `tidegate check` in a Job, and changes nothing if that fails. Turn it off if the same upgrade creates
 # something that extraVolumes or env refer to, or if an injector writes files into the pods. With that of Vault, it is skipped.
@@ -104,6 +105,7 @@ service:
   loadBalancerSourceRanges: []
   ipFamilies: []
   ipFamilyPolicy: ""
+  # 0: no plain MQTT. That removes the listener mqtt, and its port in the Service, the pods and the NetworkPolicy.
   mqttPort: 1883
   mqttsPort: 8883
   # By the name of the port: {mqtt: 31883}. Kubernetes chooses the others.

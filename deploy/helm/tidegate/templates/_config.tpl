@@ -71,7 +71,9 @@ cluster:
   seeds: ["dns+a://{{ $name }}-gossip:7946"]
   keys_file: /etc/tidegate/secrets/gossip.keys
 listeners:
+  {{- if .Values.service.mqttPort }}
   mqtt: {bind: "{{ $any }}:1883", protocol: mqtt, pool: emqx}
+  {{- end }}
   {{- if .Values.tls.secretName }}
   mqtts: {bind: "{{ $any }}:8883", protocol: mqtt, pool: emqx, tls: {cert: /etc/tidegate/tls/tls.crt, key: /etc/tidegate/tls/tls.key}}
   {{- end }}

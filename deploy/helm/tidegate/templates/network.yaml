@@ -13,7 +13,9 @@ spec:
   policyTypes: [Ingress, Egress]
   ingress:
     - ports:
+        {{- if .Values.service.mqttPort }}
         - {port: mqtt}
+        {{- end }}
         {{- if .Values.tls.secretName }}
         - {port: mqtts}
         {{- end }}

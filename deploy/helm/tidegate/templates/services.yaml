@@ -30,7 +30,12 @@ spec:
   selector:
     {{- include "tidegate.selector" . | nindent 4 }}
   ports:
-    {{- $ports := list (dict "name" "mqtt" "port" .Values.service.mqttPort) }}
+    {{- $ports := list }}
+    {{- if .Values.service.mqttPort }}
+    {{- $ports = append $ports (dict "name" "mqtt" "port" .Values.service.mqttPort) }}
+    {{- else if not (or .Values.tls.secretName .Values.service.extraPorts) }}
+    {{- fail "service.mqttPort: 0 leaves no port for clients; set tls.secretName" }}
+    {{- end }}
     {{- if .Values.tls.secretName }}
     {{- $ports = append $ports (dict "name" "mqtts" "port" .Values.service.mqttsPort) }}
     {{- end }}

@@ -99,7 +99,9 @@ spec:
           args: [run, -c, /etc/tidegate/config/tidegate.toml]
           {{- include "tidegate.container" . | nindent 10 }}
           ports:
+            {{- if .Values.service.mqttPort }}
             - {name: mqtt, containerPort: 1883}
+            {{- end }}
             {{- if .Values.tls.secretName }}
             - {name: mqtts, containerPort: 8883}
             {{- end }}
