@@ -78,6 +78,7 @@ services:
       timeout: 2s
       retries: 2
     ports:
+      # Open to other hosts. EMQX accepts every client until you give it an authenticator.
       - "1883-1892:1883"
       - "8883-8892:8883"
       - "127.0.0.1:9090-9099:9090"

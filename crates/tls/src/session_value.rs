@@ -8,7 +8,7 @@ use super::files::facts::end_and_issuer_of;
 use std::collections::BTreeMap;
 use tidegate_wire::reader::Reader;
 
-/// Whether a session may resume at this time, in seconds since the epoch: the client's certificate and its CA have to be valid.
+/// Whether a session may resume at this time, in seconds since the epoch: the client's certificate and its CAs have to be valid.
 /// `authorities` has the expiry of each CA by its canonical name.
 pub(super) fn is_valid_at(session: &[u8], now: u64, authorities: &BTreeMap<Vec<u8>, i64>) -> bool {
     let Some(chain) = client_certificates(session) else {
@@ -20,14 +20,20 @@ pub(super) fn is_valid_at(session: &[u8], now: u64, authorities: &BTreeMap<Vec<u
     let now = i64::try_from(now).unwrap_or(i64::MAX);
     let mut chain = Reader::new(chain);
     let mut is_own = true;
+    let mut needs_intermediates = false;
     while !chain.is_empty() {
         let Some((end, issuer)) = read_u24_prefixed(&mut chain).and_then(end_and_issuer_of) else {
             return false;
         };
         let is_signed = authorities.get(&issuer).is_none_or(|end| now <= *end);
-        // It is unknown whether the intermediates were needed, so their own expiry does not count.
-        if !is_signed || (is_own && now > end) {
+        // Which of the intermediates were needed is unknown, so a full handshake has to decide.
+        let may_be_needed = is_own || needs_intermediates;
+        if !is_signed || (may_be_needed && now > end) {
             return false;
+        }
+        if is_own {
+            // A device may send an expired copy of a CA whose renewal is in `client_ca`.
+            needs_intermediates = !authorities.contains_key(&issuer);
         }
         is_own = false;
     }
@@ -108,6 +114,9 @@ mod tests {
             let session = [vec![0, 3, 4, 19, 1, 0, 1, 1], prefixed(&chain)].concat();
             let ends = BTreeMap::from([(own.issuer, now + left[2]), (sent.issuer, now + left[3])]);
             assert_eq!(is_valid_at(&session, IN_2027, &ends), expected, "{left:?}");
+            let are_sent_valid = left[0] == 0 && left[1] == 0;
+            let unlisted = BTreeMap::new();
+            assert_eq!(is_valid_at(&session, IN_2027, &unlisted), are_sent_valid, "{left:?}");
         }
     }
 }
