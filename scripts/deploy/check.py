@@ -206,6 +206,7 @@ def configuration(where, text, tidegate, is_ipv6=False):
         for path, there in paths.items():
             text = text.replace(path, str(folder / there))
         text = text.replace("/etc/tidegate/clients/devices.crt", str(ROOT / "tests/fixtures/tls/two-cas.crt"))
+        text = text.replace("/etc/tidegate/clients/devices.crl", str(ROOT / "tests/fixtures/tls/clients.crl"))
         for there in ("s", "t"):
             (folder / there).mkdir()
             subprocess.run(

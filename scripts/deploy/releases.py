@@ -182,6 +182,8 @@ def mutual_tls() -> Iterator[str]:
     for listener in configuration(objects)["listeners"]:
         if "client_ca" not in listener.get("tls", {}):
             yield f"the listener {listener['name']} demands no certificate"
+        elif listener["tls"].get("on_revoked") != "close":
+            yield f"the listener {listener['name']} keeps revoked devices"
     (container,) = objects["Deployment/tidegate"]["spec"]["template"]["spec"]["containers"]
     for where, ports in (
         ("the Service", objects["Service/tidegate"]["spec"]["ports"]),

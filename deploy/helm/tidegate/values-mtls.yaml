@@ -9,6 +9,9 @@ settings:
     mqtts:
       tls:
         client_ca: /etc/tidegate/clients/devices.crt
+        crl: /etc/tidegate/clients/devices.crl
+        # Each pod closes the revoked devices when the new list reaches it.
+        on_revoked: close
 
 extraVolumes:
   - {name: clients, secret: {secretName: tidegate-clients}}
