@@ -61,6 +61,22 @@ commonName = supplied
         await run("openssl", "ca", "-config", f"{self._state}/ca.cnf", "-revoke", f"{self._folder}/{name}.pem")
         await self._write(self.revocation_list, "-gencrl")
 
+    async def issue_many(self, name: str, count: int) -> list[Path]:
+        """Issues certificates with the name and the key of an issued one. Each file is named after its serial number."""
+        folder = self._folder / f"{name}.many"
+        folder.mkdir()
+        options = ["-batch", "-notext", "-days", "30", "-extfile", f"{self._state}/{name}.ext", "-outdir", str(folder)]
+        await run("openssl", "ca", "-config", f"{self._state}/ca.cnf", *options, "-infiles", *[f"{self._state}/{name}.csr"] * count)
+        return sorted(folder.iterdir())
+
+    async def list_of(self, serials: Sequence[str], years: tuple[int, int] = (2020, 2049)) -> str:
+        """Returns a revocation list of exactly these serial numbers, and forgets all other certificates."""
+        entries = [f"R\t490101000000Z\t200101000000Z\t{serial}\tunknown\t/CN=device\n" for serial in serials]
+        (self._state / "index").write_text("".join(entries))
+        dates = ["-crl_lastupdate", f"{years[0]}0101000000Z", "-crl_nextupdate", f"{years[1]}0101000000Z"]
+        await self._write(self._state / "list", "-gencrl", *dates)
+        return (self._state / "list").read_text()
+
     def client(self, certificate: str | None = None, version_max: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> ssl.SSLContext:
         """Returns the TLS settings of a client that trusts only this authority."""
         context = ssl.create_default_context(cafile=self.certificate)
