@@ -13,7 +13,7 @@ from ..broker import Broker
 from ..certificates import Authority
 from ..connection import Connection
 from ..mqtt import Connect, Message
-from ..process import SETUP_TIMEOUT_S, SetupError, run, until
+from ..process import SETUP_TIMEOUT_S, Process, SetupError, run, until
 from ..stream import Target
 from .pages import Section
 from .shell import Shell
@@ -36,6 +36,7 @@ class Lab:
             self._brokers[host] = Broker([host], folder, [f"password_file {folder}/passwords", *bridge])
         self._devices: list[asyncio.Task[None]] = []
         self._connected: set[int] = set()
+        self._stolen: Process | None = None
         # What has happened before the first command of a section, by its heading.
         self.preparations: dict[str, Callable[[Section], Awaitable[None]]] = {
             "Connect clients": self._connect_devices,
@@ -46,6 +47,8 @@ class Lab:
             "Require client certificates": self._issue_device_certificate,
             "Change the configuration": self._add_tables,
             "Add a WebSocket listener": self._add_tables,
+            "Lock out a device": self._connect_stolen_device,
+            "Take a broker out of service": self._stop_stolen_device,
             "Add a broker": self._add_broker,
             "Remove a broker": self._remove_broker,
             "Give a broker more clients": self._set_pool,
@@ -119,8 +122,20 @@ class Lab:
         await authority.create()
         await authority.issue("meter")
         shutil.copy(authority.certificate, self._folder / "tier" / "devices.crt")
+        (self._folder / "devices.cnf").write_text(section.blocks["ini"])
         shutil.copy(self._folder / "meter.pem", self._folder / "meter.crt")
         await self._add_tables(section)
+
+    async def _connect_stolen_device(self, _: Section) -> None:
+        """mosquitto_sub reconnects by itself."""
+        files = {"--cafile": "company-ca.crt", "--cert": "meter.crt", "--key": "meter.key"}
+        options = [word for option, name in files.items() for word in (option, str(self._folder / name))]
+        options += ["-h", INSTANCES["lb-2"], "-p", "8884", "-A", "10.0.1.99", "-i", "meter-99", "-t", "commands"]
+        self._stolen = Process(self._folder / "stolen.log", "mosquitto_sub", *options)
+
+    async def _stop_stolen_device(self, _: Section) -> None:
+        if self._stolen:
+            self._stolen.kill()
 
     def _file(self, instance: str) -> Path:
         return self._folder / "tier" / f"{instance}.toml"
