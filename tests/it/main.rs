@@ -25,6 +25,7 @@ mod faulty;
 mod faulty_peers;
 mod generated;
 mod goodbye;
+mod guards;
 mod hold;
 mod import;
 mod init;

@@ -25,28 +25,36 @@ pub struct Dialer {
     local: Option<IpAddr>,
     tls: Option<(Arc<ClientConfig>, String)>,
     nagle: bool,
+    proxy_header: Vec<u8>,
     /// Path of the WebSocket, and additional headers of the upgrade request.
     websocket: Option<(String, Vec<(String, String)>)>,
 }
 
 impl Dialer {
     pub fn plain(addr: SocketAddr) -> Self {
-        Self { addr, local: None, tls: None, nagle: false, websocket: None }
-    }
-
-    /// `name` is sent as SNI and verified against the certificate.
-    pub fn tls(addr: SocketAddr, name: &str, config: Arc<ClientConfig>) -> Self {
         Self {
             addr,
             local: None,
-            tls: Some((config, name.to_owned())),
+            tls: None,
             nagle: false,
+            proxy_header: Vec::new(),
             websocket: None,
         }
     }
 
+    /// `name` is sent as SNI and verified against the certificate.
+    pub fn tls(addr: SocketAddr, name: &str, config: Arc<ClientConfig>) -> Self {
+        Self { tls: Some((config, name.to_owned())), ..Self::plain(addr) }
+    }
+
     pub fn from(mut self, local: IpAddr) -> Self {
         self.local = Some(local);
+        self
+    }
+
+    /// Begins each connection with these bytes, as a balancer does.
+    pub fn proxy_header(mut self, header: Vec<u8>) -> Self {
+        self.proxy_header = header;
         self
     }
 
@@ -90,8 +98,9 @@ impl Dialer {
         if let Some(local) = self.local {
             socket.bind(SocketAddr::new(local, 0))?;
         }
-        let stream = socket.connect(self.addr).await?;
+        let mut stream = socket.connect(self.addr).await?;
         stream.set_nodelay(!self.nagle)?;
+        stream.write_all(&self.proxy_header).await?;
         Ok(stream)
     }
 }

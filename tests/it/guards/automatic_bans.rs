@@ -1,0 +1,84 @@
+//! Each key of `[bans]` bans the address that breaks it, and no other.
+
+use super::site::{Site, pool};
+use super::visitor::Layer::{Proxy, Tls};
+use super::visitor::{Way, anybody, from};
+use crate::running::free_port;
+use crate::support::wait;
+use std::net::SocketAddr;
+
+/// The keys of `[bans]` and of the listener, the listener's way, the offenders' way, the offenders,
+/// and what is banned.
+type Offence = (&'static str, &'static str, Way, Way, &'static [&'static str], &'static str);
+
+const ONCE: &str = "source.connects_per_second = 0.001\nallow_file = 'allow'";
+const SINGLE: &str = "max_connections_per_address = 1";
+
+const OFFENCES: [Offence; 7] = [
+    ("tls_failures = 2", "", &[Tls], &[], &["127.7.1.1"], "127.7.1.1"),
+    ("flaps = 2", "allow_file = 'allow'", &[], &[], &["127.7.2.1"], "127.7.2.1"),
+    ("limits_broken = 2", ONCE, &[], &[], &["127.7.3.1"], "127.7.3.1"),
+    // The client that gets in makes up for one of those that do not.
+    ("limits_broken = 2", SINGLE, &[Proxy], &[Proxy], &["127.7.4.1"; 4], "127.7.4.1"),
+    ("bad_connects = 2, prefix_v4 = 28", "", &[], &[Tls], &["127.7.5.1"], "127.7.5.0/28"),
+    (
+        "bad_connects = 2, prefix_v6 = 56",
+        "",
+        &[Proxy],
+        &[Proxy, Tls],
+        &["2001:db8::1"],
+        "2001:db8::/56",
+    ),
+    (
+        "bad_connects = 2, neighbours = 2",
+        "",
+        &[],
+        &[Tls],
+        &["127.7.6.1", "127.7.6.2"],
+        "127.7.6.0/24",
+    ),
+];
+
+fn text(site: &Site, addr: SocketAddr, bans: &str, listener: &str) -> String {
+    let pool = pool("brokers", site.broker.addr());
+    format!("bans = {{ {bans}, lasts = '2h' }}\n[[listeners]]\nbind = '{addr}'\n{listener}\n{pool}")
+}
+
+/// The seconds that are left of this ban.
+async fn time_left(site: &Site, cidr: &str) -> Option<u64> {
+    let reply = site.request("GET", "/api/v1/bans").await;
+    reply["bans"].as_array()?.iter().find(|ban| ban["cidr"] == cidr)?["left_s"].as_u64()
+}
+
+#[tokio::test]
+async fn each_kind_of_violation_leads_to_a_ban_except_in_shadow_mode() {
+    const EXCUSED: &str = "127.7.0.1";
+    let site = Site::new().await;
+    site.folder.write("allow", "127.0.0.1\n");
+    let addr = free_port();
+    let gets_in =
+        async |address, way| from(address).visit(addr, way, &site.authority).await.is_ok();
+    let running = site.start(&text(&site, addr, "bad_connects = 2, shadow = true", "")).await;
+    // Without any client, failures would count as the fault of tidegate.
+    let _connected = anybody().visit(addr, &[], &site.authority).await.unwrap();
+    let is_logged = async || !gets_in(EXCUSED, &[Tls]).await && running.log().contains(EXCUSED);
+    wait::until_async("shadow mode logs the address", is_logged).await;
+
+    for (bans, keys, way, offence, offenders, cidr) in OFFENCES {
+        let layers: String = way.iter().map(|layer| layer.keys()).collect();
+        site.reload(&text(&site, addr, bans, &format!("{layers}{keys}"))).await;
+        let offend = async || {
+            let mut connected = Vec::new();
+            for offender in offenders {
+                connected.extend(from(offender).visit(addr, offence, &site.authority).await);
+            }
+            drop(connected);
+            time_left(&site, cidr).await
+        };
+        let left_s = wait::for_value(bans, offend, Option::is_some).await.unwrap();
+        assert!((3600..=7200).contains(&left_s), "{bans}: {left_s}");
+        wait::until_async(bans, async || !gets_in(offenders[0], way).await).await;
+        assert!(gets_in("127.0.0.1", way).await, "{bans}");
+    }
+    assert!(gets_in(EXCUSED, &[]).await);
+}

@@ -1,0 +1,228 @@
+//! Certificates of clients and brokers, and the versions and algorithms that a listener allows.
+
+use super::site::{Site, pool};
+use super::table::{Guard, check};
+use super::visitor::Layer::{Proxy, Tcp, Tls, WebSocket};
+use super::visitor::{Visitor, Way, anybody};
+use crate::running::free_port;
+use crate::support::certs::{Authority, Identity, authority_params};
+use crate::support::wait;
+use crate::tls_terminator::TlsTerminator;
+use rcgen::{
+    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
+    KeyUsagePurpose, NameConstraints, date_time_ymd,
+};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider, kx_group};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, RootCertStore};
+use std::sync::Arc;
+
+const TLS: &[Way] = &[&[Tls]];
+const FAILED: &str = "tls_failed";
+const CLIENT_CA: &str = "tls.client_ca = 'ca.crt'";
+
+fn holder(site: &Site, identity: &Identity) -> Visitor {
+    anybody().tls(site.authority.client_config_with(identity))
+}
+
+fn params(change: impl FnOnce(&mut CertificateParams)) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    change(&mut params);
+    params
+}
+
+fn root(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Authority {
+    let mut params = authority_params(name);
+    change(&mut params);
+    Authority::root(params)
+}
+
+/// A self-signed certificate with `CA:FALSE`, whose owner signs others all the same.
+fn device() -> Authority {
+    Authority::root(params(|params| {
+        params.distinguished_name = authority_params("device").distinguished_name;
+        params.is_ca = IsCa::ExplicitNoCa;
+    }))
+}
+
+#[tokio::test]
+async fn each_guard_of_tls_admits_and_refuses() {
+    let site = Site::new().await;
+    check(&site, &[client_auth(&site), paths(&site), revocation(&site), algorithms(&site)]).await;
+}
+
+/// Who needs a certificate, in both versions of TLS.
+fn client_auth(site: &Site) -> Vec<Guard> {
+    let own = site.authority.client("own");
+    let foreign = Authority::new().client("foreign");
+    let mut guards = Vec::new();
+    for version in [&TLS12, &TLS13] {
+        let with = |identity| anybody().tls(site.authority.client_config_for(&[version], identity));
+        guards.extend([
+            Guard::new(&[&[Tls, WebSocket], &[Proxy, Tls, Tcp], &[Tls]], CLIENT_CA)
+                .refuses(with(None), FAILED)
+                .refuses(with(Some(&foreign)), FAILED)
+                .admits(with(Some(&own))),
+            Guard::new(TLS, &format!("{CLIENT_CA}\ntls.client_auth = 'optional'"))
+                .refuses(with(Some(&foreign)), FAILED)
+                .admits(with(None)),
+        ]);
+    }
+    guards.extend([
+        Guard::new(TLS, &format!("{CLIENT_CA}\ntls.client_auth = 'off'"))
+            .admits(holder(site, &foreign)),
+        Guard::new(TLS, &format!("{CLIENT_CA}\nmqtt.rewrite.client_id = '{{cn}}:{{client_id}}'"))
+            .refuses(holder(site, &site.authority.client("own:a")), "denied")
+            .admits(holder(site, &own)),
+    ]);
+    guards
+}
+
+/// A client needs a valid path to a CA of its server name.
+fn paths(site: &Site) -> Vec<Guard> {
+    let ca = &site.authority;
+    let device = device();
+    let flat = root("flat", |ca| ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)));
+    let expired = root("expired", |ca| ca.not_after = date_time_ymd(2021, 1, 1));
+    let named = root("named", |ca| {
+        let permitted_subtrees = vec![GeneralSubtree::DnsName("own.example".into())];
+        ca.name_constraints =
+            Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
+    });
+    let listed = [ca, &device, &flat, &expired, &named].map(|one| one.cert_pem.as_str());
+    site.folder.write("listed.crt", &listed.concat());
+    let mut paths =
+        Guard::new(TLS, "tls.client_ca = 'listed.crt'\ntls.client_intermediates_max = 1");
+    for good in [
+        device.identity(),
+        flat.client("a"),
+        named.listener(&["a.own.example"]),
+        ca.intermediate("first", 1).client("a"),
+    ] {
+        paths = paths.admits(holder(site, &good));
+    }
+    for bad in [
+        device.client("forged"),
+        flat.intermediate("first", 1).client("a"),
+        named.listener(&["a.other.example"]),
+        ca.intermediate("first", 1).intermediate("second", 2).client("a"),
+        expired.client("a"),
+        ca.sign(&params(|own| own.not_after = date_time_ymd(2021, 1, 1))),
+        ca.sign(&params(|own| own.not_before = date_time_ymd(2200, 1, 1))),
+        ca.sign(&params(|own| own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth])),
+        ca.sign(&params(|own| {
+            own.is_ca = IsCa::ExplicitNoCa;
+            own.key_usages = vec![KeyUsagePurpose::KeyEncipherment];
+        })),
+    ] {
+        paths = paths.refuses(holder(site, &bad), FAILED);
+    }
+
+    let tenant = ca.listener(&["tenant.example"]);
+    site.folder.write("tenant.pem", &(tenant.cert_pem + &tenant.key_pem));
+    site.folder.write("flat.crt", &flat.cert_pem);
+    let pair = "{ cert = 'tenant.pem', key = 'tenant.pem', client_ca = 'flat.crt' }";
+    let tenants = Guard::new(TLS, &format!("{CLIENT_CA}\ntls.certificates = [{pair}]"))
+        .admits(holder(site, &flat.client("a")).server_name("tenant.example"))
+        .refuses(holder(site, &ca.client("a")).server_name("tenant.example"), FAILED)
+        .refuses(anybody().server_name("tenant.example"), FAILED)
+        .admits(holder(site, &ca.client("a")))
+        .refuses(holder(site, &flat.client("a")), FAILED);
+    vec![paths, tenants]
+}
+
+/// Revocation covers the whole path, and outlasts its list.
+fn revocation(site: &Site) -> Vec<Guard> {
+    let ca = &site.authority;
+    let issuing = ca.intermediate("issuing", 1);
+    site.folder.write("root.crl", &ca.revocation_list(&[2]));
+    site.folder.write("issuing.crl", &issuing.revocation_list(&[7]));
+    site.folder.write("expired.crl", &ca.expired_revocation_list(&[7]));
+    let strict = format!("{CLIENT_CA}\ntls.crl_expired = 'refuse'");
+    vec![
+        Guard::new(TLS, &format!("{strict}\ntls.crl = ['root.crl', 'issuing.crl']"))
+            .refuses(holder(site, &issuing.numbered_client("a", 7)), FAILED)
+            .refuses(holder(site, &ca.intermediate("revoked", 2).client("a")), FAILED)
+            .admits(holder(site, &issuing.numbered_client("a", 2))),
+        Guard::new(TLS, &format!("{strict}\ntls.crl = 'expired.crl'"))
+            .refuses(holder(site, &ca.numbered_client("a", 8)), FAILED),
+        Guard::new(
+            TLS,
+            &format!("{CLIENT_CA}\ntls.client_auth = 'optional'\ntls.crl = 'expired.crl'"),
+        )
+        .refuses(holder(site, &ca.numbered_client("a", 7)), FAILED)
+        .admits(holder(site, &ca.numbered_client("a", 8))),
+    ]
+}
+
+fn offering(site: &Site, provider: CryptoProvider, alpn: &[&str]) -> Visitor {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(site.authority.cert_pem.as_bytes()).unwrap()).unwrap();
+    let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
+    anybody().tls(Arc::new(config))
+}
+
+/// Only the configured versions, algorithms and protocols are served.
+fn algorithms(site: &Site) -> Vec<Guard> {
+    let suite = |one| {
+        offering(site, CryptoProvider { cipher_suites: vec![one], ..default_provider() }, &[])
+    };
+    let group =
+        |one| offering(site, CryptoProvider { kx_groups: vec![one], ..default_provider() }, &[]);
+    vec![
+        Guard::new(TLS, "tls.min_version = '1.3'")
+            .refuses(anybody().tls(site.authority.client_config_for(&[&TLS12], None)), FAILED)
+            .admits(anybody()),
+        Guard::new(
+            TLS,
+            "tls.ciphers = ['TLS_AES_256_GCM_SHA384', 'ECDHE-ECDSA-AES256-GCM-SHA384']",
+        )
+        .refuses(suite(cipher_suite::TLS13_AES_128_GCM_SHA256), FAILED)
+        .refuses(suite(cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256), FAILED)
+        .admits(suite(cipher_suite::TLS13_AES_256_GCM_SHA384)),
+        Guard::new(TLS, "tls.groups = ['P-256']")
+            .refuses(group(kx_group::X25519), FAILED)
+            .admits(group(kx_group::SECP256R1)),
+        Guard::new(TLS, "tls.alpn = ['own']")
+            .refuses(offering(site, default_provider(), &["mqtt"]), FAILED)
+            .admits(offering(site, default_provider(), &["mqtt", "own"]))
+            .admits(anybody()),
+    ]
+}
+
+/// Each broker is up before a reload turns verification on, so the client's own attempt decides.
+#[tokio::test]
+async fn a_client_reaches_only_a_broker_with_the_right_certificate() {
+    let site = Site::new().await;
+    let device = device();
+    site.folder.write("brokers.crt", &format!("{}{}", site.authority.cert_pem, device.cert_pem));
+    let addr = free_port();
+    let listener = format!("[[listeners]]\nbind = '{addr}'\njoin_timeout = '500ms'\n");
+    let _running = site.start(&(listener.clone() + &pool("brokers", site.broker.addr()))).await;
+    let gets_in = async || anybody().visit(addr, &[], &site.authority).await.is_ok();
+    for (what, identity, is_trusted) in [
+        ("its name", site.authority.listener(&["broker.example"]), true),
+        ("another name", site.authority.listener(&["other.example"]), false),
+        ("signed by a listed broker", device.listener(&["broker.example"]), false),
+    ] {
+        let broker = TlsTerminator::start(site.broker.addr(), &identity, None).await;
+        let text =
+            format!("{listener}{}tls.server_name = 'broker.example'", pool("brokers", broker.addr));
+        site.reload(&format!("{text}\ntls.verify = false")).await;
+        wait::until_async(what, &gets_in).await;
+        site.reload(&format!("{text}\ntls.ca = 'brokers.crt'")).await;
+        if is_trusted {
+            wait::until_async(what, &gets_in).await;
+        } else {
+            assert!(!gets_in().await, "{what}");
+        }
+    }
+}
