@@ -717,6 +717,32 @@ async fn keys_rotate_by_reload_without_a_member_leaving() {
         .await;
     }
     assert_eq!(generations, self::generations(&tier).await);
+
+    // All of the above also holds if the reloads have changed nothing.
+    tier.stop(2).await;
+    tier.write_keys("old.keys", &[&old]);
+    assert_stays_out(&mut tier, "\"old.keys\"").await;
+    tier.spawn(2, |_| {});
+    tier.wait_members(2, 3).await;
+}
+
+/// Runs lb-2 with other text in place of its `keys_file`, until lb-0 has rejected its datagrams.
+async fn assert_stays_out(tier: &mut Tier, keys_file: &str) {
+    const REJECTED: &str = "tidegate_cluster_datagrams_rejected_total";
+    let before = tier.metric(0, REJECTED).await;
+    tier.spawn(2, |text| *text = text.replace("\"gossip.keys\"", keys_file));
+    wait::until_async("lb-0 rejects lb-2", async || tier.metric(0, REJECTED).await > before).await;
+    tier.wait_members(2, 1).await;
+    tier.kill(2);
+}
+
+#[tokio::test]
+async fn an_instance_with_the_key_and_another_id_does_not_join() {
+    let (_brokers, pool) = fakes(1).await;
+    let mut tier = Tier::new(&pool);
+    tier.spawn(0, |_| {});
+    tier.wait_members(0, 1).await;
+    assert_stays_out(&mut tier, "\"gossip.keys\", id = \"other\"").await;
 }
 
 async fn generations(tier: &Tier) -> Vec<Value> {
