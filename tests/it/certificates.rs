@@ -1,5 +1,6 @@
 //! Certificates of listeners and clients: selection by server name, and changes of the files.
 
+use crate::cluster::new_key;
 use crate::rig::Rig;
 use crate::support::brokers::Broker;
 use crate::support::certs::{Authority, Folder, Identity};
@@ -137,24 +138,33 @@ async fn an_instance_starts_with_a_list_that_is_longer_than_other_files_may_be()
 }
 
 #[tokio::test]
-async fn a_client_resumes_on_another_instance() {
+async fn a_client_resumes_on_another_instance_only_with_shared_tickets_and_the_same_key() {
     let broker = broker();
     let folder = Folder::new();
     let authority = Authority::new();
     let keys = folder.write("gossip.keys", "dGlkZWdhdGUgdGVzdCBrZXksIHRoaXJ0eS10d28gYiE=\n");
     let tls = write(&folder, "server", &authority.listener(&["localhost"]));
-    let more = format!(
-        "{}\n[cluster]\nbind = \"127.0.0.1:0\"\nkeys_file = \"{}\"",
-        listener(&tls),
-        keys.display()
-    );
-    let rigs = [(); 2].map(|()| Rig::start_with(&[broker.addr()], "", "", &more));
+    let other_keys = folder.write("other.keys", &new_key());
     let config = authority.client_config();
-    for (rig, kind) in rigs.iter().zip(["full", "resumed"]) {
+    // One client connects twice to each of these instances in turn, with the ticket of the one before.
+    for (keys, tickets, resumed) in [
+        (&keys, "shared", 1),
+        (&keys, "shared", 2),
+        (&other_keys, "shared", 1),
+        (&other_keys, "local", 1),
+        (&other_keys, "off", 0),
+    ] {
+        let more = format!(
+            "{}\n[cluster]\nbind = \"127.0.0.1:0\"\nkeys_file = \"{}\"\n[tls]\ntickets = \"{tickets}\"",
+            listener(&tls),
+            keys.display()
+        );
+        let rig = Rig::start_with(&[broker.addr()], "", "", &more);
         rig.wait_eligible(1).await;
         let dialer = Dialer::tls(rig.addr("edge"), "localhost", Arc::clone(&config));
         connects(&dialer).await.unwrap();
-        let sample = format!("tidegate_tls_handshakes_total{{listener=\"edge\",kind=\"{kind}\"}}");
-        rig.wait_metric(&sample, |count| count > 0.0).await;
+        connects(&dialer).await.unwrap();
+        let sample = "tidegate_tls_handshakes_total{listener=\"edge\",kind=\"resumed\"}";
+        assert_eq!(rig.metric(sample).await.to_string(), resumed.to_string(), "{more}");
     }
 }

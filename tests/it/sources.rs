@@ -1,6 +1,6 @@
 //! Limits per source of clients, over the whole tier.
 
-use crate::bans::{broker, connect};
+use crate::bans::{broker, connect, wait_admits};
 use crate::cluster::Tier;
 use crate::rig::Rig;
 use crate::support::client::{Client, ConnectError, Dialer};
@@ -44,6 +44,23 @@ async fn the_connection_limit_of_an_address_holds_for_the_whole_tier() {
     drop((held, late));
     let is_admitted = async || connect(&tier, 1, "127.7.0.5").await.is_some();
     wait::until_async("the address is admitted again", is_admitted).await;
+}
+
+#[tokio::test]
+async fn connections_at_one_instance_use_up_the_limit_of_their_address_at_another() {
+    let broker = broker().await;
+    let tier = tier_with("{ concurrent = 4 }", &format!("endpoints = [\"{}\"]", broker.addr()));
+    for index in 0..2 {
+        tier.wait_members(index, 2).await;
+    }
+    let mut held = Vec::new();
+    for _ in 0..4 {
+        held.push(connect(&tier, 0, "127.7.0.5").await.unwrap());
+    }
+    wait_admits(&tier, 1, "127.7.0.5", false).await;
+    assert!(connect(&tier, 1, "127.7.0.6").await.is_some());
+    drop(held);
+    wait_admits(&tier, 1, "127.7.0.5", true).await;
 }
 
 #[tokio::test]
