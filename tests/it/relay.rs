@@ -345,12 +345,14 @@ async fn a_drain_reports_unready_first_then_closes_what_is_left_and_ends() {
     let mut client =
         Client::connect(&rig.plain(), &Connect::new(Version::V5, "drained")).await.unwrap();
     assert_eq!(rig.get("/readyz").await.0, 200);
+    let begun = tokio::time::Instant::now();
     rig.drain();
     wait::until_async("it is not ready", async || rig.get("/readyz").await.0 != 200).await;
     Client::connect(&rig.plain(), &Connect::new(Version::V5, "late"))
         .await
         .expect("accepted during the delay");
     client.closed().await.unwrap();
+    assert!(begun.elapsed().as_secs() >= 5, "closed during the delay");
     drop(rig);
 }
 
