@@ -5,10 +5,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+/// Only a test that fails waits this long.
+const LONG: Duration = Duration::from_secs(30);
 
 pub(super) fn long_deadline() -> ProbeDeadline {
-    ProbeDeadline::start(Duration::from_secs(30))
+    ProbeDeadline::start(LONG)
 }
 
 pub(super) fn short_deadline() -> ProbeDeadline {
@@ -31,9 +35,14 @@ impl FakeEndpoint {
         self.0.local_addr().unwrap()
     }
 
+    /// Fails the test if the probe does not connect, instead of letting it hang.
+    async fn accept(&self) -> TcpStream {
+        timeout(LONG, self.0.accept()).await.expect("the probe connects").unwrap().0
+    }
+
     /// Accepts one connection and reads up to its FIN. A RST is an error.
     pub(super) async fn read_to_end(&self) -> io::Result<Vec<u8>> {
-        let (mut stream, _) = self.0.accept().await?;
+        let mut stream = self.accept().await;
         let mut received = Vec::new();
         stream.read_to_end(&mut received).await?;
         Ok(received)
@@ -41,7 +50,7 @@ impl FakeEndpoint {
 
     /// Accepts one connection, reads until `enough`, replies, closes its half and reads on to the FIN or RST.
     pub(super) async fn serve(&self, enough: impl Fn(&[u8]) -> bool, reply: &[u8]) -> Vec<u8> {
-        let (mut stream, _) = self.0.accept().await.unwrap();
+        let mut stream = self.accept().await;
         let mut received = Vec::new();
         while !enough(&received) {
             if matches!(stream.read_buf(&mut received).await, Ok(0) | Err(_)) {
