@@ -329,3 +329,84 @@ impl<S: HeldSocket> BrokerSocket<S> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wills::{Settings, WillHost, Wills};
+    use tidegate_runtime::tasks::Tasks;
+    use tidegate_tier::wills::{ClientKeys, ClosedClient, WillKey};
+    use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};
+
+    struct VirtualSocket(DuplexStream);
+
+    impl HeldSocket for VirtualSocket {
+        type Stream = DuplexStream;
+
+        fn open(self) -> io::Result<DuplexStream> {
+            Ok(self.0)
+        }
+
+        fn has_ended(_: &DuplexStream) -> bool {
+            false
+        }
+
+        fn into_descriptor(_: DuplexStream) -> Option<OwnedFd> {
+            None
+        }
+    }
+
+    /// Sends one byte for each ping, and nothing else.
+    #[derive(Debug)]
+    struct OnlyPings;
+
+    impl BrokerTransport for OnlyPings {
+        fn ping(&mut self) -> Vec<u8> {
+            vec![0]
+        }
+
+        fn close(&mut self, _: HoldEnding) -> Vec<u8> {
+            Vec::new()
+        }
+
+        fn read(
+            &mut self,
+            socket: SocketReader<'_>,
+            _: &mut ReadBuffers,
+            _: &mut Vec<u8>,
+        ) -> io::Result<Range<usize>> {
+            socket(&mut [0]).map(|_| 0..0)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hold_pings_at_once_and_then_in_each_keep_alive_until_it_ends() {
+        const HOLD: Duration = Duration::from_secs(30);
+        let host =
+            WillHost { has_waiting_client: Box::new(|| false), scan_clients: Box::new(|_| {}) };
+        let wills = Wills::spawn(Settings::default(), host, &Tasks::default());
+        for (keep_alive_s, expected_s) in [(8, &[0, 8, 16, 24][..]), (60, &[0]), (0, &[])] {
+            let keys = ClientKeys { id: WillKey::of_id("meter"), ..ClientKeys::default() };
+            let client = ClosedClient { keys, is_retained: false, has_delay: false };
+            let (socket, mut broker) = duplex(64);
+            let connection = HeldConnection {
+                socket: VirtualSocket(socket),
+                transport: Box::new(OnlyPings),
+                keep_alive: Duration::from_secs(keep_alive_s),
+                position: Framer::begin(),
+                lost: LostMessages::None,
+                slot: None,
+                permit: None,
+            };
+            let begun = now();
+            wills.expect("pool", client, Some(begun)).unwrap().hold(connection, HOLD);
+            let mut pings_s = Vec::new();
+            while timeout(2 * HOLD, broker.read_u8()).await.expect("the hold ends").is_ok() {
+                pings_s.push((now() - begun).as_secs());
+                assert!(pings_s.len() <= expected_s.len(), "{pings_s:?}");
+            }
+            assert_eq!(pings_s, expected_s);
+            assert_eq!((now() - begun).as_secs(), HOLD.as_secs());
+        }
+    }
+}
