@@ -1,9 +1,10 @@
 //! Clients with an invalid server name: in both versions, with certificates, with two hellos, and resuming.
 
-use crate::handshake_pair::HandshakePair;
+use crate::handshake_pair::{HandshakePair, sent_by};
 use crate::store::Store;
-use crate::testing::{Ca, MemoryFolder, pair, settings, with_client_ca};
+use crate::testing::{Ca, MemoryFolder, client_with, pair, params, settings, with_client_ca};
 use crate::{ClientAuth, ServerSettings};
+use rcgen::KeyPair;
 use rustls::crypto::aws_lc_rs;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, HandshakeKind, SupportedProtocolVersion};
@@ -78,4 +79,30 @@ fn a_certificate_is_verified_over_what_the_client_has_sent() {
     peers.handshake();
     let facts = peers.server.facts(None);
     assert_eq!(facts.client_common_name.as_deref(), Some("device-7"));
+}
+
+#[test]
+fn an_invalid_server_name_spares_no_check_of_the_client() {
+    let authority = Ca::new("devices");
+    let store = store(&with_client_ca("ca.crt", ClientAuth::Required), Some(&authority));
+    let key = KeyPair::generate().unwrap();
+    let foreign = params("foreign").signed_by(&key, &Ca::new("others").issuer).unwrap();
+    let copied =
+        params("copied").signed_by(&KeyPair::generate().unwrap(), &authority.issuer).unwrap();
+    for version in [&TLS12, &TLS13] {
+        for (chain, expected) in [
+            (vec![], "NoCertificatesPresented"),
+            (vec![foreign.der().clone()], "UnknownIssuer"),
+            (vec![copied.der().clone()], "BadSignature"),
+        ] {
+            let provider = accept_invalid_sni(aws_lc_rs::default_provider());
+            let config = Arc::new(client_with(chain, &key, version, provider));
+            let mut peers = HandshakePair::new(&config, &store, invalidate_name);
+            let (_, output) = peers.server_receive(&[]);
+            peers.client_receive(&output).unwrap();
+            let flight = sent_by(&mut peers.client);
+            let error = format!("{:?}", peers.server_receive(&flight).0.err());
+            assert!(error.contains(expected), "{version:?}: {error}");
+        }
+    }
 }
