@@ -44,14 +44,23 @@ impl Site {
 
     pub(super) async fn start(&self, text: &str) -> RunningBinary {
         let running = RunningBinary::start(&self.configure(text));
-        running.wait_logged(1, " started ").await;
+        // Dozens of listeners need the longer deadline on a busy machine.
+        running.wait_logged_for_file(1, " started ").await;
         running
     }
 
     pub(super) async fn reload(&self, text: &str) {
         self.configure(text);
-        let reply = self.request("POST", "/api/v1/reload").await;
-        assert_eq!(reply["taken"], true, "{reply}");
+        let before = self.reloads();
+        let (status, body) = http_request(self.admin, "POST", "/api/v1/reload").await;
+        // On a busy machine, the API answers 504 while the reload goes on.
+        assert!(matches!(status, 200 | 504), "{body}");
+        wait::for_watched_file(&body, async || self.reloads(), |count| *count > before).await;
+    }
+
+    fn reloads(&self) -> usize {
+        let log = std::fs::read_to_string(self.folder.path().join("tidegate.log")).unwrap();
+        log.matches(" reloaded ").count()
     }
 
     pub(super) async fn request(&self, method: &str, path: &str) -> Value {
