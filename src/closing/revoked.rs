@@ -16,8 +16,8 @@ use tokio::time::{sleep, timeout};
 /// verification of a chain, and the messages of other clients wait for all of them.
 const BATCH: usize = 128;
 
-/// How often the answers of a batch are counted, and for how long. Clients that wait for a broker
-/// answer late.
+/// How often the answers of a batch are counted, and for how long. Clients that have not sent their
+/// CONNECT answer late.
 const BATCH_POLL: Duration = Duration::from_millis(1);
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(50);
 

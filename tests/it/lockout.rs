@@ -4,7 +4,7 @@ use crate::cluster::Tier;
 use crate::running::{RunningBinary, free_port};
 use crate::support::certs::{Authority, Identity};
 use crate::support::client::{Client, Dialer};
-use crate::support::fake::FakeBroker;
+use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,7 +18,7 @@ struct Site {
     root: Authority,
     /// Signs the devices, and is not in `client_ca`.
     issuing: Authority,
-    _broker: FakeBroker,
+    broker: FakeBroker,
 }
 
 impl Site {
@@ -27,8 +27,7 @@ impl Site {
         let broker = crate::bans::broker().await;
         let tier = Tier::new(&format!("endpoints = ['{}']", broker.addr()));
         let root = Authority::new();
-        let mut site =
-            Self { tier, issuing: root.intermediate("issuing", 1), root, _broker: broker };
+        let mut site = Self { tier, issuing: root.intermediate("issuing", 1), root, broker };
         let Identity { cert_pem, key_pem } = site.root.listener(&["localhost"]);
         site.write("server", &(cert_pem + &key_pem));
         site.write("ca", &site.root.cert_pem);
@@ -101,6 +100,12 @@ impl Site {
             self.tier.json(0, "/api/v1/problems").await.to_string()
         };
         wait::for_watched_file(text, problems, |all| all.contains(text) == is_shown).await;
+    }
+
+    /// Waits until `why` shows that the client was closed for its revoked certificate.
+    async fn wait_revoked(&self, client_id: &str) {
+        let why = async || self.run(&format!("why {client_id}")).await;
+        wait::for_value("the reason", why, |why| why.contains("ago: revoked")).await;
     }
 
     /// A device with this serial number, which sends its issuing CA.
@@ -269,7 +274,7 @@ fn closing() -> String {
 
 #[tokio::test]
 async fn on_revoked_closes_connected_resumed_and_connecting_devices_and_no_others() {
-    let site = Site::start(&[MTLS]).await;
+    let site = Site::start(&[&format!("{MTLS}\npreface_timeout = '1m'")]).await;
     let mut good = login(&site.device(0, 8), "good").await.unwrap();
     let mut stolen = Vec::new();
     for version in rustls::ALL_VERSIONS {
@@ -288,15 +293,16 @@ async fn on_revoked_closes_connected_resumed_and_connecting_devices_and_no_other
     for client in &mut stolen {
         client.ping().await.expect("the default keeps it");
     }
-    site.edit(MTLS, &closing());
-    site.run("reload").await;
     connecting.write_all(&Connect::new(Version::V311, "late").bytes()).await.unwrap();
     assert_eq!(connecting.read(&mut [0; 4]).await.unwrap_or(0), 0, "it got a CONNACK");
+    drop(connecting);
+    site.wait_revoked("late").await;
+    site.edit(MTLS, &closing());
+    site.run("reload").await;
     for client in &mut stolen {
         client.closed().await.unwrap();
     }
-    let why = async || site.run("why resumed").await;
-    wait::for_value("the reason", why, |why| why.contains("ago: revoked")).await;
+    site.wait_revoked("resumed").await;
     good.ping().await.unwrap();
 }
 
@@ -359,4 +365,16 @@ async fn ban_says_when_it_shortens_a_ban() {
         let output = site.run(&format!("ban 127.7.0.1{length}")).await;
         assert_eq!(output.contains("warning: this shortens"), shortens, "{length}: {output}");
     }
+}
+
+#[tokio::test]
+async fn on_revoked_closes_a_device_that_still_waits_for_its_broker() {
+    let site = Site::start(&[&format!("{}\njoin_timeout = '1m'", closing())]).await;
+    site.broker.set(Script::Mute);
+    let mut waiting = site.device(0, 7).open().await.unwrap();
+    waiting.write_all(&Connect::new(Version::V311, "waiting").bytes()).await.unwrap();
+    let clients = async || site.tier.json(0, "/api/v1/clients/waiting").await;
+    wait::for_value("its CONNECT", clients, |found| found["clients"][0].is_object()).await;
+    site.revoke(&[7]);
+    site.wait_revoked("waiting").await;
 }

@@ -7,7 +7,7 @@ use super::files::{FileDigests, TlsFiles, validity};
 use super::identity::TlsIdentity;
 use super::settings::{ServerSettings, TicketKeys};
 use super::upstream::{OutboundSettings, OutboundTls};
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use rustls::pki_types::UnixTime;
 use rustls::{ServerConfig, SignatureAlgorithm};
@@ -98,7 +98,7 @@ impl Store {
     fn new(name: &str, PreparedIdentity { identity, digests }: PreparedIdentity) -> Self {
         Self {
             name: name.to_owned(),
-            has_new_lists: identity.clients.recheck.is_some().into(),
+            has_new_lists: identity.clients.closes_revoked.into(),
             successor: OnceLock::new(),
             current: ArcSwap::from_pointee(identity),
             digests: Mutex::new(digests),
@@ -152,10 +152,10 @@ impl Store {
     pub fn commit(&self, prepared: PreparedIdentity) {
         let PreparedIdentity { identity, digests } = prepared;
         *self.digests.lock() = digests;
-        let closes = identity.clients.recheck.is_some();
+        let closes = identity.clients.closes_revoked;
         let before = self.current.swap(Arc::new(identity));
         // A wrong list that is taken back spares the clients that are not closed yet.
-        self.has_new_lists.fetch_or(closes || before.clients.recheck.is_some(), Release);
+        self.has_new_lists.fetch_or(closes || before.clients.closes_revoked, Release);
         self.set_mistake_count(0);
     }
 
@@ -234,17 +234,24 @@ impl Store {
         self.current.load().clients.digest
     }
 
-    /// Whether `on_revoked = "close"` ends this connection, whose handshake is complete.
+    /// The identity whose lists apply to the connections of this listener, under its latest name.
+    fn latest(&self) -> Guard<Arc<TlsIdentity>> {
+        self.successor.get().map_or_else(|| self.current.load(), |successor| successor.latest())
+    }
+
+    /// Whether `on_revoked = "close"` ends this connection.
+    pub fn closes(&self, connection: &TlsState) -> bool {
+        self.latest().clients.closes_revoked && self.revokes(connection)
+    }
+
+    /// Whether the current lists revoke the client of this connection, whose handshake is complete.
     pub fn revokes(&self, connection: &TlsState) -> bool {
-        if let Some(successor) = self.successor.get() {
-            return successor.revokes(connection);
-        }
-        let identity = self.current.load();
+        let identity = self.latest();
         let recheck = identity.clients.recheck.as_ref();
         recheck.is_some_and(|recheck| recheck.revokes(connection.certificates(), UnixTime::now()))
     }
 
-    /// Whether [`Self::revokes`] may give other answers than before the last call of this.
+    /// Whether [`Self::closes`] may give other answers than before the last call of this.
     pub fn take_new_lists(&self) -> bool {
         self.has_new_lists.swap(false, Acquire)
     }
@@ -417,181 +424,5 @@ fn first_to_expire<'a>(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ClientAuth;
-    use crate::testing::{
-        Ca, CrlOptions, IN_2027, MemoryFolder, files_of, pair, settings, with_client_ca,
-    };
-    use std::time::Duration;
-
-    fn in_2027() -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_secs(IN_2027)
-    }
-
-    fn with_folder() -> ServerSettings {
-        ServerSettings { pairs: Vec::new(), cert_dir: Some("certs".into()), ..settings() }
-    }
-
-    #[test]
-    fn a_good_pair_loads_and_knows_its_expiry() {
-        let folder = MemoryFolder::with(&pair());
-        let store = Store::load("mqtts", &settings(), &folder.files()).unwrap();
-        let validity = store.current.load().certificates.first().leaf().validity;
-        let validity = validity.unwrap();
-        assert!(validity.1 > 1_700_000_000);
-        assert_eq!(store.contents().certificates, 1);
-        store.commit(store.prepare(&settings(), &folder.files()).unwrap());
-    }
-
-    #[test]
-    fn a_failed_reload_keeps_the_identity() {
-        let mut folder = MemoryFolder::with(&pair());
-        let store = Store::load("mqtts", &settings(), &folder.files()).unwrap();
-        let before = store.server_config();
-        folder.write("server.crt", "no certificate");
-        let error = store.prepare(&settings(), &folder.files()).unwrap_err();
-        assert!(error.to_string().contains("no PEM section"), "{error}");
-        assert!(Arc::ptr_eq(&before, &store.server_config()));
-    }
-
-    #[test]
-    fn a_new_damaged_pair_does_not_block_the_renewal_of_others() {
-        let (settings, mut folder) = (with_folder(), MemoryFolder::default());
-        folder.write_pair("certs/a", &pair());
-        let store = Store::load("mqtts", &settings, &folder.files()).unwrap();
-        let renewed = pair();
-        folder.write_pair("certs/a", &renewed);
-        folder.write("certs/new.crt", "damaged");
-        folder.write("certs/new.key", "damaged");
-        let renewal = store.renew(&settings, &folder.files(), in_2027());
-        assert_ne!(renewal.mistakes, []);
-        let prepared = renewal.prepared.unwrap();
-        assert!(store.differs(&prepared));
-        store.commit(prepared);
-        let identity = store.current.load();
-        assert_eq!(identity.certificates.first().leaf().der, *renewed.cert.der());
-        let watched = store.files();
-        assert!(watched.contains(&"certs/new.key".into()), "it is mended in place");
-    }
-
-    #[test]
-    fn a_damaged_pair_in_a_formerly_ignored_layout_does_not_prevent_a_start() {
-        let (settings, mut folder) = (with_folder(), MemoryFolder::default());
-        folder.write_pair("certs/b", &pair());
-        folder.write_pair("certs/archive/b", &pair());
-        folder.write("certs/archive/b.key", "damaged");
-        assert!(Store::load("mqtts", &settings, &folder.files()).is_ok());
-        folder.write_pair("certs/a", &pair());
-        folder.write("certs/a.key", "damaged");
-        assert!(Store::load("mqtts", &settings, &folder.files()).is_err());
-    }
-
-    #[test]
-    fn a_new_pair_with_a_conflicting_client_ca_does_not_block_renewal() {
-        let mut folder = MemoryFolder::with(&pair());
-        let named = |name: &str| rcgen::generate_simple_self_signed(vec![name.into()]).unwrap();
-        folder.write_pair("other", &named("other.example"));
-        folder.write_pair("certs/a", &named("a.example"));
-        folder.write("ca.crt", &Ca::new("devices").pem());
-        folder.write("other-ca.crt", &Ca::new("others").pem());
-        let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
-        settings.pairs.push(files_of("certificates[0]", "other"));
-        settings.pairs[1].client_ca = Some("other-ca.crt".into());
-        settings.cert_dir = Some("certs".into());
-        let store = Store::load("mqtts", &settings, &folder.files()).unwrap();
-        let renewed = pair();
-        folder.write_pair("server", &renewed);
-        folder.write_pair("certs/new", &named("other.example"));
-        let renewal = store.renew(&settings, &folder.files(), in_2027());
-        let mistakes = &renewal.mistakes;
-        assert!(mistakes[0].to_string().contains("certs/new.crt"), "{mistakes:?}");
-        store.commit(renewal.prepared.unwrap());
-        let identity = store.current.load();
-        let pairs = &identity.certificates.pairs;
-        assert_eq!(pairs[0].leaf().der, *renewed.cert.der());
-        assert_eq!(pairs.len(), 3, "without the newcomer");
-        // A restart with these files would fail.
-        Store::load("mqtts", &settings, &folder.files()).unwrap_err();
-    }
-
-    /// A store that accepts the clients of this CA, with its list.
-    fn with_list(authority: &Ca) -> (MemoryFolder, ServerSettings, Store) {
-        let mut folder = MemoryFolder::with(&pair());
-        folder.write("ca.crt", &authority.pem());
-        folder.write("devices.crl", &authority.list(&[7]));
-        let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
-        settings.clients.crl = vec!["devices.crl".into()];
-        let store = Store::load("mqtts", &settings, &folder.files()).unwrap();
-        (folder, settings, store)
-    }
-
-    #[test]
-    fn a_list_overwritten_by_that_of_another_ca_stays_in_use() {
-        let [ours, others] = ["devices", "others"].map(Ca::new);
-        let (mut folder, settings, store) = with_list(&ours);
-        folder.write("devices.crl", &others.list(&[7]));
-        let renewal = store.renew(&settings, &folder.files(), in_2027());
-        let mistakes = &renewal.mistakes;
-        assert!(mistakes[0].to_string().contains("is missing in this file"), "{mistakes:?}");
-        store.commit(renewal.prepared.unwrap());
-        let revoked = store.contents().revoked;
-        assert_eq!(revoked, 2, "the former list stays beside the strangers'");
-        folder.write("devices.crl", &ours.list_with(2027, &[8], &CrlOptions::default()));
-        let renewal = store.renew(&settings, &folder.files(), in_2027());
-        assert_eq!(renewal.mistakes, []);
-    }
-
-    #[test]
-    fn a_reload_is_refused_when_the_list_of_a_ca_is_lost() {
-        let [ours, others] = ["devices", "others"].map(Ca::new);
-        let (mut folder, mut settings, store) = with_list(&ours);
-        folder.write("devices.crl", &others.list(&[7]));
-        folder.write("others.crl", &others.list(&[7]));
-        let refused = |settings: &ServerSettings| {
-            let error = store.prepare(settings, &folder.files()).unwrap_err();
-            let message = error.to_string();
-            assert!(message.contains("put it back"), "{message}");
-        };
-        refused(&settings);
-        // Also after the change was noticed, and with another file beside it.
-        let renewal = store.renew(&settings, &folder.files(), in_2027());
-        store.commit(renewal.prepared.unwrap());
-        refused(&settings);
-        settings.clients.crl.push("others.crl".into());
-        refused(&settings);
-        // Removing the file from the configuration shows intent.
-        settings.clients.crl.remove(0);
-        store.prepare(&settings, &folder.files()).unwrap();
-        // Files that cannot be read are still a mistake.
-        folder.write("ca.crt", "damaged");
-        store.prepare(&settings, &folder.files()).unwrap_err();
-    }
-
-    #[test]
-    fn certificates_for_one_name_need_the_same_client_ca() {
-        let mut folder = MemoryFolder::with(&pair());
-        folder.write_pair("other", &pair());
-        folder.write("ca.crt", &Ca::new("devices").pem());
-        let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
-        settings.pairs.push(files_of("certificates[0]", "other"));
-        Store::load("x", &settings, &folder.files()).unwrap();
-        settings.clients.ca = None;
-        settings.pairs[1].client_ca = Some("ca.crt".into());
-        let error = Store::load("x", &settings, &folder.files()).unwrap_err();
-        let message = error.to_string();
-        assert!(message.contains("for one name"), "{message}");
-    }
-
-    #[test]
-    fn a_foreign_key_and_a_missing_file_are_named() {
-        let mut folder = MemoryFolder::with(&pair());
-        folder.write("server.key", &pair().signing_key.serialize_pem());
-        let error = Store::load("x", &settings(), &folder.files()).unwrap_err();
-        assert!(error.to_string().contains("does not match the certificate"), "{error}");
-        let mut half = MemoryFolder::default();
-        half.write("server.crt", folder.text("server.crt"));
-        let error = Store::load("x", &settings(), &half.files()).unwrap_err().to_string();
-        assert!(error.starts_with("server.key: cannot read"), "{error}");
-    }
-}
+#[path = "store_tests.rs"]
+mod tests;

@@ -40,7 +40,7 @@ const REVOKED: u8 = 128;
 pub enum RevocationState {
     /// The certificate is not revoked, or nobody has asked.
     Clear,
-    /// The worker has not answered yet. It answers once the client has a broker.
+    /// The worker has not answered yet. It answers once the client has sent its CONNECT.
     Asked,
     /// The connection is to be closed.
     Revoked,

@@ -11,6 +11,7 @@ use super::forward::buffered::{BufferCharge, BufferedBytes};
 use super::forward::direction::DisconnectHint;
 use super::forward::idle::{IdleTimeouts, NO_TIMEOUT, ZERO_TIMEOUT};
 use super::forward::position::RelayPosition;
+use super::forward::stream::Stream;
 use super::identity::NameField;
 use super::migration::{ConnectionState, FramedSides, MigratedConnection};
 use super::settings::AccessLog;
@@ -313,6 +314,14 @@ impl ConnectionGuard {
     pub(super) fn moved_to_client(&self, bytes: usize) {
         self.connection.mark_active(&self.context.clock);
         self.count_to_client(bytes);
+    }
+
+    /// Checks the client's certificate against the current revocation lists, if that was requested.
+    pub(super) fn serve_recheck(&self, client: &Stream) {
+        self.connection.serve_recheck(|| {
+            let tls = self.context.tls.as_ref().zip(client.tls());
+            tls.is_some_and(|(store, tls)| store.closes(tls))
+        });
     }
 
     /// The broker closed first: perhaps another client has connected with the same client id.

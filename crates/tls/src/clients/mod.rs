@@ -23,8 +23,10 @@ pub(super) struct ClientVerification {
     pub(super) trusts: Vec<(Option<Box<Path>>, ClientTrust)>,
     pub(super) revocation: Revocation,
     coverage: ListCoverage,
-    /// With `on_revoked = "close"`, if any certificate is revoked.
+    /// `None`: no certificate is revoked.
     pub(super) recheck: Option<RevocationRecheck>,
+    /// A certificate is revoked, and `on_revoked` is "close".
+    pub(super) closes_revoked: bool,
     /// See [`crate::Store::client_digest`].
     pub(super) digest: Option<u64>,
 }
@@ -84,15 +86,21 @@ impl ClientVerification {
             ClientTrust::new(listener, read, &revocation, &settings.clients, provider, report)
         });
         let trusts: Vec<_> = trusts.collect();
-        let closes = settings.clients.on_revoked == OnRevoked::Close && revocation.count() > 0;
-        let recheck = closes.then(|| {
-            let all: Vec<_> = trusts.iter().flat_map(|trust| trust.authorities.iter()).collect();
+        let recheck = (revocation.count() > 0).then(|| {
             let algorithms = policy.provider.signature_verification_algorithms;
-            RevocationRecheck::new(&all, revocation.clone(), &settings.clients, algorithms)
+            RevocationRecheck::new(&trusts, revocation.clone(), &settings.clients, algorithms)
         });
+        let closes_revoked = recheck.is_some() && settings.clients.on_revoked == OnRevoked::Close;
         let digest = digest(&settings.clients, &trusts, &revocation);
         let names = names.into_iter().map(|own| own.map(Into::into));
-        Some(Self { trusts: names.zip(trusts).collect(), revocation, coverage, recheck, digest })
+        Some(Self {
+            trusts: names.zip(trusts).collect(),
+            revocation,
+            coverage,
+            recheck,
+            closes_revoked,
+            digest,
+        })
     }
 
     fn trust(&self, own: Option<&Path>) -> Option<&ClientTrust> {

@@ -1,4 +1,4 @@
-//! `on_revoked = "close"`: decides whether a list revokes a client that is already connected.
+//! Decides whether a list revokes a client that was verified before that list was loaded.
 //!
 //! The verdict of a handshake would not do, because it also refuses an expired certificate, a
 //! removed CA or an outdated list, none of which may close a fleet. A client is revoked if it has a
@@ -6,10 +6,11 @@
 
 use super::authorities::{cut_off, with_issuers};
 use super::revocation::{Revocation, RevocationRules, seconds};
+use super::trust::ClientTrust;
 use super::verifier::{ClientVerifier, INTERMEDIATES_MAX};
 use crate::der;
 use crate::distinguished_name::canonical;
-use crate::files::facts::{CertificateFacts, end_and_issuer_of};
+use crate::files::facts::end_and_issuer_of;
 use crate::files::validity::unix_time;
 use crate::settings::{ClientSettings, CrlExpired};
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -20,8 +21,8 @@ use webpki::Error;
 
 #[derive(Debug)]
 pub(crate) struct RevocationRecheck {
-    /// Finds paths to the CAs of all server names, including revoked CAs.
-    verifier: ClientVerifier,
+    /// One for each file of CAs. They also find paths to revoked CAs.
+    verifiers: Vec<ClientVerifier>,
     revocation: Revocation,
     rules: RevocationRules,
     /// The canonical names of the revoked CAs in `client_ca`, which clients need not send.
@@ -30,19 +31,23 @@ pub(crate) struct RevocationRecheck {
 
 impl RevocationRecheck {
     pub(super) fn new(
-        authorities: &[&CertificateFacts],
+        trusts: &[ClientTrust],
         revocation: Revocation,
         settings: &ClientSettings,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Self {
-        let listed = with_issuers(authorities, &algorithms);
-        let revoked_cas = cut_off(&listed, &revocation).into_iter();
-        let revoked_cas = revoked_cas.map(|at| listed[at].facts.subject.clone()).collect();
         let rules = RevocationRules { crl_expired: CrlExpired::Accept, algorithms };
         // A client may have got in under a higher limit.
         let settings = ClientSettings { intermediates_max: None, ..settings.clone() };
-        let verifier = ClientVerifier::new(listed, Revocation::default(), rules, &settings);
-        Self { verifier, revocation, rules, revoked_cas }
+        let mut verifiers = Vec::new();
+        let mut revoked_cas = BTreeSet::new();
+        for trust in trusts {
+            let listed = with_issuers(&Vec::from_iter(trust.authorities.iter()), &algorithms);
+            let revoked = cut_off(&listed, &revocation).into_iter();
+            revoked_cas.extend(revoked.map(|at| listed[at].facts.subject.clone()));
+            verifiers.push(ClientVerifier::new(listed, Revocation::default(), rules, &settings));
+        }
+        Self { verifiers, revocation, rules, revoked_cas }
     }
 
     /// `chain`: the certificates that the client has sent, its own first.
@@ -51,13 +56,12 @@ impl RevocationRecheck {
         if !chain.iter().any(|certificate| self.may_revoke(certificate)) {
             return false;
         }
-        // A connection outlives its certificates, so its path may only be valid at an earlier time.
-        let sent = chain.iter().filter_map(|der| Some(end_and_issuer_of(der)?.0));
-        let cas = self.verifier.listed().iter().filter(|one| one.facts.may_sign().is_ok());
-        let ends = sent.chain(cas.filter_map(|one| Some(one.facts.validity?.1)));
-        let times: BTreeSet<_> = ends.map(|end| end.min(seconds(now))).collect();
-        let verdict = times.into_iter().rev().find_map(|at| self.judge(chain, unix_time(at), now));
-        verdict.unwrap_or(false)
+        let verdicts = self.verifiers.iter().filter_map(|verifier| {
+            let mut times = last_valid_times(verifier, chain, now).into_iter().rev();
+            times.find_map(|at| self.judge(verifier, chain, unix_time(at), now))
+        });
+        // A client that the CAs of one server name still accept would only connect again.
+        verdicts.reduce(|all, one| all && one).unwrap_or(false)
     }
 
     /// Rules out nearly all clients by serial number and issuer, without verifying a signature.
@@ -71,13 +75,19 @@ impl RevocationRecheck {
     }
 
     /// Whether all paths that were valid `at` that time are revoked `now`. `None`: there is no path.
-    fn judge(&self, chain: &[CertificateDer<'_>], at: UnixTime, now: UnixTime) -> Option<bool> {
+    fn judge(
+        &self,
+        verifier: &ClientVerifier,
+        chain: &[CertificateDer<'_>],
+        at: UnixTime,
+        now: UnixTime,
+    ) -> Option<bool> {
         let (own, intermediates) = chain.split_first()?;
         let lists = self.revocation.valid_at(now);
-        let listed = self.verifier.listed();
+        let listed = verifier.listed();
         // webpki returns only one error of all paths, and a client can provoke others.
         let has_path = Cell::new(false);
-        let verified = self.verifier.verify(own, intermediates, at, &|path, anchor| {
+        let verified = verifier.verify(own, intermediates, at, &|path, anchor| {
             has_path.set(true);
             let is_revoked = lists.check_path(path, &self.rules, now) == Err(Error::CertRevoked)
                 || (self.revoked_cas.contains(&listed[anchor].facts.subject)
@@ -86,6 +96,19 @@ impl RevocationRecheck {
         });
         has_path.get().then(|| verified.is_err())
     }
+}
+
+/// A connection outlives its certificates, so its path may only be valid at an earlier time. The last
+/// such time is `now`, or the expiry of a certificate.
+fn last_valid_times(
+    verifier: &ClientVerifier,
+    chain: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> BTreeSet<i64> {
+    let sent = chain.iter().filter_map(|der| Some(end_and_issuer_of(der)?.0));
+    let cas = verifier.listed().iter().filter(|one| one.facts.may_sign().is_ok());
+    let ends = sent.chain(cas.filter_map(|one| Some(one.facts.validity?.1)));
+    ends.map(|end| end.min(seconds(now))).collect()
 }
 
 /// The contents of these two fields of a certificate (RFC 5280 §4.1).
@@ -109,7 +132,7 @@ mod tests {
 
     fn closing(cas: &[&Ca], lists: &[String]) -> Fixture {
         let mut fixture = Fixture::new(cas, lists);
-        assert!(fixture.clients.as_ref().unwrap().recheck.is_none());
+        assert!(!fixture.clients.as_ref().unwrap().closes_revoked);
         fixture.settings.clients.on_revoked = OnRevoked::Close;
         fixture.settings.clients.crl_expired = CrlExpired::Refuse;
         fixture.read();

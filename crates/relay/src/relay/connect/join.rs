@@ -15,9 +15,10 @@ use crate::relay::forward::{JoinedStreams, idle};
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::settings::WithoutBroker;
 use parking_lot::Mutex;
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{self, Framer};
@@ -95,16 +96,22 @@ async fn read_until_end(
     guard: &mut ConnectionGuard,
     connect_info: Option<&ConnectInfo>,
 ) -> ClientEnd {
-    while let Some(connect_info) = connect_info
-        && leftover.len() < LEFTOVER_BYTES_MAX
-    {
-        match stream.read_into(leftover).await {
-            Ok(0) => return ClientEnd::Closed(mqtt::EarlyPacket::find(leftover)),
-            Ok(_) => guard.charge_setup(connect_info.bytes.capacity() + leftover.capacity()),
-            Err(_) => return ClientEnd::Reset,
+    poll_fn(|task| {
+        // A client may wait here for seconds, and be revoked meanwhile.
+        guard.serve_recheck(stream);
+        while let Some(connect_info) = connect_info
+            && leftover.len() < LEFTOVER_BYTES_MAX
+        {
+            let read = ready!(pin!(stream.read_into(leftover)).poll(task));
+            match read {
+                Ok(0) => return Poll::Ready(ClientEnd::Closed(mqtt::EarlyPacket::find(leftover))),
+                Ok(_) => guard.charge_setup(connect_info.bytes.capacity() + leftover.capacity()),
+                Err(_) => return Poll::Ready(ClientEnd::Reset),
+            }
         }
-    }
-    pending().await
+        Poll::Pending
+    })
+    .await
 }
 
 /// Completes the refusal of a client that no broker has accepted.

@@ -471,8 +471,7 @@ impl Relay {
                 _ => reason.into(),
             });
         }
-        let store = self.guard.context.tls.as_deref();
-        self.guard.connection.serve_recheck(|| self.client.is_revoked(store));
+        self.guard.serve_recheck(&self.client);
         if self.guard.connection.take_host_request() {
             self.serve_host_watch();
         }

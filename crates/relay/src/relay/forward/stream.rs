@@ -17,7 +17,7 @@ use std::os::fd::OwnedFd;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
-use tidegate_tls::{Store, TlsState};
+use tidegate_tls::TlsState;
 use tidegate_wire::buffers::{Payload, ReadBuffers, with_scratch};
 use tidegate_wire::websocket::CloseCode;
 use tokio::time::Instant;
@@ -72,13 +72,8 @@ impl Stream {
         self.transport.0.as_ref()?.framing.as_deref()
     }
 
-    fn tls(&self) -> Option<&TlsState> {
+    pub(crate) fn tls(&self) -> Option<&TlsState> {
         self.transport.0.as_ref()?.tls.as_deref()
-    }
-
-    /// Whether the listener with this `store` closes the client for its revoked certificate.
-    pub(crate) fn is_revoked(&self, store: Option<&Store>) -> bool {
-        store.zip(self.tls()).is_some_and(|(store, tls)| store.revokes(tls))
     }
 
     pub(crate) fn set_tls(&mut self, tls: Box<TlsState>) {

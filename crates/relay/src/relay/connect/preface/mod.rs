@@ -84,7 +84,10 @@ pub(crate) async fn read(
         route::by_rules(client, guard)?;
     }
     // A handshake is verified with the lists of its beginning, and a client can draw it out.
-    if client.stream.is_revoked(context.tls.as_deref()) {
+    // Until here it had no client id, so `kick` would miss it.
+    if let Some(store) = &context.tls
+        && client.stream.tls().is_some_and(|tls| store.revokes(tls))
+    {
         return Err(CloseReason::Revoked.into());
     }
     Ok(())
