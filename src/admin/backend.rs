@@ -1,6 +1,7 @@
 //! The interface between the admin API and the rest of the process. `instance` implements it.
 
 use std::pin::Pin;
+use std::time::Instant;
 use tidegate_api::bans::{BanChange, BanError, BanOrder, BanView};
 use tidegate_api::client_query::{ClientQuery, ClientSelector};
 use tidegate_api::clients::ClientsView;
@@ -86,6 +87,12 @@ pub trait AdminBackend: Send + Sync + 'static {
 
     /// Sends a request to all other members.
     fn query_members(&self, request: &MemberRequest) -> PendingResponses;
+
+    /// Sends a later step of a command to all members that were there when it had `begun`. One that
+    /// has stalled since then executes the step when it wakes up.
+    fn query_members_since(&self, request: &MemberRequest, _begun: Instant) -> PendingResponses {
+        self.query_members(request)
+    }
 
     /// Sends a request to one other member. There is no entry for it if it is unknown.
     fn query_member(&self, name: &str, request: &MemberRequest) -> PendingResponses;

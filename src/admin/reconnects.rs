@@ -16,6 +16,7 @@ use tidegate_api::member_request::MemberRequest;
 use tidegate_api::name::InstanceLevelQuery;
 use tidegate_api::orders::{KickView, OrderView, sum_counts};
 use tidegate_api::route::{OverrideQuery, query_of};
+use tidegate_runtime::clock::now;
 use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::orders::EndpointOverride;
 
@@ -32,10 +33,11 @@ pub(super) async fn kick(
     };
     let selector = scope.selector(selector);
     tracing::info!(%peer, whom = %selector, rate, "operator closes connections");
+    let begun = now();
     let warnings = load_on_all_members(&*api.backend).await;
     let kicking = api.order(move |backend| {
-        let others =
-            backend.query_members(&MemberRequest::Kick { selector: selector.clone(), rate });
+        let others = backend
+            .query_members_since(&MemberRequest::Kick { selector: selector.clone(), rate }, begun);
         (backend.kick(&selector, rate), others)
     });
     let (own, others) = kicking.await;

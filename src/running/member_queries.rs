@@ -4,13 +4,13 @@
 //! travels as a type of `tidegate_api::member_request`, and `admin::members` executes it there.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::{MemberResponse, PendingResponses};
 use tidegate_api::orders::ReloadOrder;
 use tidegate_gossip::exchange::REPLY_TIMEOUT;
 use tidegate_gossip::{Cluster, InquiryReply, QueryPurpose};
-use tidegate_tier::members::view::MemberState;
+use tidegate_tier::members::view::{Member, MemberState};
 
 /// A member replies to a reload only when it has read its files.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(4);
@@ -37,13 +37,15 @@ pub(crate) const fn purpose(request: &MemberRequest) -> QueryPurpose {
 /// Sends a query to all other live members. Lost ones are listed without a reply, because they may still serve clients, unless
 /// they were removed.
 pub(crate) fn query(cluster: Option<&Cluster>, request: &MemberRequest) -> PendingResponses {
-    query_some(cluster, request, |_| true)
+    query_some(cluster, request, None, |_| true)
 }
 
-/// Like [`query`], for the members whose names are selected.
+/// Like [`query`], for the members whose names are selected. Members that were lost after `begun`
+/// get the request all the same.
 pub(crate) fn query_some(
     cluster: Option<&Cluster>,
     request: &MemberRequest,
+    begun: Option<Instant>,
     is_selected: impl Fn(&str) -> bool,
 ) -> PendingResponses {
     let Some(cluster) = cluster else {
@@ -57,9 +59,12 @@ pub(crate) fn query_some(
         .filter(|member| member.state != MemberState::Lost || !attendance.is_removed(&member.id));
     let others =
         others.filter(|member| member.state != MemberState::Gone && is_selected(&member.id));
+    let is_asked = |member: &Member| {
+        member.state != MemberState::Lost || begun.is_some_and(|begun| member.since > begun)
+    };
     let others: Vec<_> =
-        others.map(|member| (member.addr, member.id.to_string(), member.state)).collect();
-    let reachable = others.iter().filter(|(_, _, state)| *state != MemberState::Lost);
+        others.map(|member| (member.addr, member.id.to_string(), is_asked(member))).collect();
+    let reachable = others.iter().filter(|(_, _, is_asked)| *is_asked);
     let to = reachable.map(|(addr, ..)| *addr).collect();
     let timeout =
         if matches!(request, MemberRequest::Reload(_)) { RELOAD_TIMEOUT } else { REPLY_TIMEOUT };
@@ -73,9 +78,8 @@ pub(crate) fn query_some(
         if let Ok(mut replies) = replies {
             while let Some(InquiryReply { from, text }) = replies.recv().await {
                 // A lost member's address may belong to another one by now.
-                let index = others
-                    .iter()
-                    .position(|(addr, _, state)| *addr == from && *state != MemberState::Lost);
+                let index =
+                    others.iter().position(|(addr, _, is_asked)| *addr == from && *is_asked);
                 if let Some(index) = index {
                     responses[index].response = serde_json::from_str(&text).ok();
                 }

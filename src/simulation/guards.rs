@@ -1,5 +1,6 @@
-//! Tests: instances that let different clients in.
+//! Tests: a tier whose listeners have guards.
 
+use super::devices::Device;
 use super::threads::sleep_ms;
 use super::world::{Setup, World};
 use crate::running::listeners::ActiveListener;
@@ -38,5 +39,17 @@ fn a_missing_guard_is_a_problem_after_ten_minutes_and_an_earlier_release_is_none
         set_listener(&world, 1, Some("another/path"));
         sleep_ms(2000).await;
         assert!(!has_problem(&world).await);
+    });
+}
+
+#[test]
+fn a_kick_reaches_an_instance_that_stalls_while_it_is_asked_to_load_its_files() {
+    Setup::new(0, 3, 2).run(|world| async move {
+        set_listener(&world, 0, Some("deny.cidr"));
+        world.populate((0..5).map(|id| (Device::with_will(id), Some(1))), 50).await;
+        world.stall(1, 2500);
+        world.order(0, "clients/172.16.0.0%2F12/kick").await.unwrap();
+        sleep_ms(5000).await;
+        assert_eq!(world.closed(), 5);
     });
 }

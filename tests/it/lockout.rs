@@ -33,6 +33,7 @@ impl Site {
         site.write("ca", &site.root.cert_pem);
         site.write("allow", "127.7.0.9\n");
         site.write("deny", "192.0.2.1\n");
+        site.write("other", "192.0.2.2\n");
         site.revoke(&[]);
         for (index, keys) in listeners.iter().enumerate() {
             site.tier.spawn(index, |text| {
@@ -227,17 +228,20 @@ async fn members_shows_an_instance_that_lets_other_clients_in() {
 
 /// Runs a command until it does not warn of the listener's files. On a very busy machine, its wait for a file may run out.
 async fn run_until_loaded(site: &Site, command: &str) {
-    let run = async || site.run(command).await;
-    wait::for_watched_file(command, run, |output| {
-        !output.contains("listener devices") && !output.contains("may get in again")
-    })
-    .await;
+    let is_loaded = async || {
+        let begun = tokio::time::Instant::now();
+        let output = site.run(command).await;
+        let warns = output.contains("listener devices") || output.contains("may get in again");
+        assert!(!warns || begun.elapsed().as_millis() >= 1500, "it has not waited: {output}");
+        !warns
+    };
+    wait::for_watched_file(command, is_loaded, |is_loaded| *is_loaded).await;
 }
 
 #[tokio::test]
 async fn kick_and_reload_act_on_the_files_as_they_are_now() {
-    let keys = format!("{MTLS}\n{LISTS}");
-    let site = Site::start(&[&keys, &keys]).await;
+    let keys = format!("{MTLS}\ndeny_file = 'deny'");
+    let site = Site::start(&[&keys, &format!("{MTLS}\ndeny_file = 'other'")]).await;
     let from = |index, source: &str| site.device(index, 8).from(source.parse().unwrap());
     let mut stolen = login(&site.device(1, 7), "stolen").await.unwrap();
     site.revoke(&[7]);
@@ -246,9 +250,11 @@ async fn kick_and_reload_act_on_the_files_as_they_are_now() {
         assert!(login(&site.device(index, 7), "stolen").await.is_none(), "at lb-{index}");
     }
     stolen.closed().await.unwrap();
-    for (command, index, source) in [("kick nobody", 1, "127.7.0.1"), ("reload", 0, "127.7.0.2")] {
+    // Each instance has its own deny_file.
+    for (command, index, file) in [("kick nobody", 1, "other"), ("reload", 0, "deny")] {
+        let source = "127.7.0.1";
         assert!(login(&from(index, source), "good").await.is_some());
-        site.write("deny", &format!("{source}\n"));
+        site.write(file, &format!("{source}\n"));
         run_until_loaded(&site, command).await;
         assert!(login(&from(index, source), "denied").await.is_none(), "{command}");
     }

@@ -357,8 +357,16 @@ impl AdminBackend for InstanceBackend {
         member_queries::query(self.tier.cluster(), request)
     }
 
+    fn query_members_since(
+        &self,
+        request: &MemberRequest,
+        begun: std::time::Instant,
+    ) -> PendingResponses {
+        member_queries::query_some(self.tier.cluster(), request, Some(begun), |_| true)
+    }
+
     fn query_member(&self, name: &str, request: &MemberRequest) -> PendingResponses {
-        member_queries::query_some(self.tier.cluster(), request, |member| member == name)
+        member_queries::query_some(self.tier.cluster(), request, None, |member| member == name)
     }
 
     fn events(&self, after: u64, limit: usize) -> Vec<Event> {

@@ -206,7 +206,7 @@ fn problem_lines(problem: &ProblemView) -> String {
 pub(crate) fn reload_lines(response: &ReloadView) -> String {
     let heading = match (response.taken, response.changes.is_empty()) {
         (true, true) => {
-            "reloaded; certificates, keys and address lists were read again, nothing else was new"
+            "reloaded; certificates, keys and lists were checked for changes, nothing else was new"
         }
         (true, false) => "reloaded; it has changed:",
         (false, true) => "nothing would change",
