@@ -3,8 +3,9 @@
 
 use super::closer::{CloseJob, Closer, until_finished};
 use super::selection::{Selection, Selector};
+use crate::running::listeners::NamedAccessList;
 use std::sync::Arc;
-use tidegate_relay::listener::{AccessList, AddressSet};
+use tidegate_relay::listener::AddressSet;
 use tidegate_relay::relay::ConnectionView;
 use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
@@ -13,17 +14,17 @@ use tidegate_wire::network::Network;
 /// The connections that some bans apply to.
 struct BanScope {
     bans: Arc<AddressSet>,
-    /// By the name of their listener.
-    access_lists: Vec<(String, Arc<AccessList>)>,
+    access_lists: Vec<NamedAccessList>,
 }
 
 impl BanScope {
     fn contains(&self, connection: &ConnectionView<'_>) -> bool {
         let client = connection.client().ip();
-        match self.access_lists.iter().find(|(name, _)| *name == connection.origin().listener) {
-            Some((_, access_list)) => access_list.is_hit_by(&self.bans, client),
-            None => self.bans.contains(client),
-        }
+        let own = self.access_lists.iter().find(|one| {
+            one.listener == connection.origin().listener
+                && one.until.is_none_or(|until| connection.accepted() <= until)
+        });
+        own.map_or_else(|| self.bans.contains(client), |own| own.list.is_hit_by(&self.bans, client))
     }
 }
 

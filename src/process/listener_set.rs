@@ -91,7 +91,15 @@ pub(crate) fn prepare(
         if let Some(kept) = kept {
             is_free[kept] = false;
         }
-        let identity = identity(before, kept, settings).unwrap_or_else(|error| {
+        // A listener that has moved is known by its name, unless another one has got its sockets.
+        let moved = || {
+            before.iter().find(|open| {
+                open.settings.name == settings.name
+                    && config.listeners.iter().all(|other| other.bind != open.settings.bind)
+            })
+        };
+        let former = kept.map(|kept| &before[kept]).or_else(moved);
+        let identity = identity(former, settings).unwrap_or_else(|error| {
             errors.push(error);
             None
         });
@@ -147,23 +155,20 @@ fn bind(
     Ok(sockets.into_iter().map(Arc::new).collect())
 }
 
-/// The TLS identity. A listener that keeps its name keeps its session tickets. `kept`: the index of
-/// the listener whose sockets it gets.
+/// The TLS identity. A listener that keeps its name keeps its session tickets.
 fn identity(
-    before: &[ActiveListener],
-    kept: Option<usize>,
+    former: Option<&ActiveListener>,
     settings: &Settings,
 ) -> Result<Option<PreparedTls>, ListenerError> {
     let Some(tls) = &settings.tls else {
         return Ok(None);
     };
     let files = files(&System);
-    let mut stores = before.iter().filter_map(|open| open.store.as_ref());
-    let identity = match stores.find(|store| store.name() == settings.name) {
-        Some(store) => store
+    let identity = match former.and_then(|former| former.store.as_ref()) {
+        Some(store) if store.name() == settings.name => store
             .prepare(tls, &files)
             .map(|prepared| PreparedTls::Renewed(Arc::clone(store), prepared)),
-        None => match kept.and_then(|kept| before[kept].store.as_ref()) {
+        former => match former {
             Some(former) => former.renamed(&settings.name, tls, &files),
             None => Store::load(&settings.name, tls, &files),
         }

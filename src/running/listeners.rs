@@ -4,7 +4,9 @@ use arc_swap::{ArcSwap, Guard};
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 use tidegate_relay::listener::{AccessList, Settings};
+use tidegate_runtime::clock::now;
 use tidegate_tier::members::guards::{GuardDigest, ListenerGuards};
 use tidegate_tls::{OnRevoked, ServerSettings, Store};
 use tidegate_wire::network::Network;
@@ -20,22 +22,26 @@ pub(crate) struct ActiveListener {
 }
 
 impl ActiveListener {
-    /// Keeps bans and revocation working for the clients of this listener, whose name is not among
-    /// the `active` ones.
-    fn retire(&self, active: &[Self]) -> RemovedListener {
-        // A renamed listener keeps its socket, and with that its access list.
-        let renamed =
-            active.iter().find(|other| Arc::ptr_eq(&other.access_list, &self.access_list));
+    /// Keeps bans and revocation working for the clients of this listener after a reload. `None`: an
+    /// `active` listener goes on in its place.
+    fn retire(&self, active: &[Self]) -> Option<RemovedListener> {
+        let name = &self.settings.name;
+        // A listener that keeps its socket keeps its access list, under any name.
+        let next = active.iter().find(|other| Arc::ptr_eq(&other.access_list, &self.access_list));
+        let next = next.or_else(|| active.iter().find(|other| other.settings.name == *name));
         let mut tls = None;
         if let (Some(store), Some(settings)) = (&self.store, &self.settings.tls) {
-            if let Some(successor) = renamed.and_then(|renamed| renamed.store.clone()) {
-                store.pass_on(successor);
-            } else if settings.clients.on_revoked == OnRevoked::Close {
-                tls = Some((Arc::downgrade(store), Arc::new(settings.clone())));
+            match next.and_then(|next| next.store.clone()) {
+                Some(successor) if !Arc::ptr_eq(&successor, store) => store.pass_on(successor),
+                None if settings.clients.on_revoked == OnRevoked::Close => {
+                    tls = Some((Arc::downgrade(store), Arc::new(settings.clone())));
+                }
+                _ => {}
             }
         }
+        let goes_on = tls.is_none() && next.is_some_and(|next| next.settings.name == *name);
         let access_list = Arc::downgrade(&self.access_list);
-        RemovedListener { name: self.settings.name.clone(), access_list, tls }
+        (!goes_on).then(|| RemovedListener { name: name.clone(), at: now(), access_list, tls })
     }
 
     fn guards(&self) -> ListenerGuards {
@@ -52,16 +58,25 @@ impl ActiveListener {
 #[derive(Clone, Debug)]
 struct RemovedListener {
     name: String,
+    at: Instant,
     access_list: Weak<AccessList>,
     /// Set if its own revocation lists still close its clients.
     tls: Option<(Weak<Store>, Arc<ServerSettings>)>,
+}
+
+/// The address lists for the connections that were accepted under a listener's name.
+pub(crate) struct NamedAccessList {
+    pub(crate) listener: String,
+    /// When the listener gave up this name, which another one may have now.
+    pub(crate) until: Option<Instant>,
+    pub(crate) list: Arc<AccessList>,
 }
 
 /// The listeners of an instance, for the admin API, the closer and reloads.
 #[derive(Debug, Default)]
 pub(crate) struct ListenerTable {
     active: ArcSwap<Vec<ActiveListener>>,
-    /// The latest comes first.
+    /// The latest comes last.
     removed: ArcSwap<Vec<RemovedListener>>,
     guards: watch::Sender<Option<GuardDigest>>,
 }
@@ -82,11 +97,7 @@ impl ListenerTable {
     pub(crate) fn replace(&self, active: Vec<ActiveListener>) {
         let mut removed = Vec::clone(&self.removed.load());
         removed.retain(|listener| listener.access_list.strong_count() > 0);
-        for former in self.load().iter() {
-            if !active.iter().any(|listener| listener.settings.name == former.settings.name) {
-                removed.insert(0, former.retire(&active));
-            }
-        }
+        removed.extend(self.load().iter().filter_map(|former| former.retire(&active)));
         self.removed.store(Arc::new(removed));
         self.active.store(Arc::new(active));
         self.announce_change();
@@ -110,15 +121,18 @@ impl ListenerTable {
         self.guards.subscribe()
     }
 
-    /// The address lists of each listener that may have clients, by its name. Accepting listeners
-    /// come first. A renamed listener is there under both names, with the same lists.
-    pub(crate) fn access_lists(&self) -> Vec<(String, Arc<AccessList>)> {
+    /// The address lists of each listener that may have clients. Accepting listeners come last. A
+    /// renamed listener is there under both names, with the same lists.
+    pub(crate) fn access_lists(&self) -> Vec<NamedAccessList> {
         let mut lists = Vec::new();
-        for listener in self.load().iter() {
-            lists.push((listener.settings.name.clone(), Arc::clone(&listener.access_list)));
+        for RemovedListener { name, at, access_list, .. } in self.removed.load().iter() {
+            if let Some(list) = access_list.upgrade() {
+                lists.push(NamedAccessList { listener: name.clone(), until: Some(*at), list });
+            }
         }
-        for listener in self.removed.load().iter() {
-            lists.extend(listener.access_list.upgrade().map(|list| (listener.name.clone(), list)));
+        for ActiveListener { settings, access_list, .. } in self.load().iter() {
+            let list = Arc::clone(access_list);
+            lists.push(NamedAccessList { listener: settings.name.clone(), until: None, list });
         }
         lists
     }
@@ -144,8 +158,10 @@ impl ListenerTable {
     /// The listeners whose `allow_file` exempts some of these addresses from bans.
     pub(crate) fn exempting(&self, network: Network) -> Vec<String> {
         let mut seen = HashSet::new();
-        let mut lists = self.access_lists();
-        lists.retain(|(_, list)| list.exempts_any_of(network) && seen.insert(Arc::as_ptr(list)));
-        lists.into_iter().map(|(name, _)| name).collect()
+        let lists = self.access_lists().into_iter().rev();
+        lists
+            .filter(|one| one.list.exempts_any_of(network) && seen.insert(Arc::as_ptr(&one.list)))
+            .map(|one| one.listener)
+            .collect()
     }
 }

@@ -80,6 +80,15 @@ impl Site {
         self.run("reload").await;
     }
 
+    /// Renames the listener, and gives its name to a new one that exempts all addresses.
+    async fn reuse_name(&self) {
+        self.write("other", "0.0.0.0/0\n");
+        self.edit("'devices'", "'renamed'");
+        let new = "[[listeners]]\nname = 'devices'\nbind = '127.0.0.1:0'\nallow_file = 'other'";
+        self.edit("[pools", &format!("{new}\n[pools"));
+        self.run("reload").await;
+    }
+
     async fn remove_listener(&self) {
         self.edit(&self.tier.mqtt(0).to_string(), &free_port().to_string());
         self.rename_listener().await;
@@ -127,12 +136,13 @@ async fn login(dialer: &Dialer, client_id: &str) -> Option<Client> {
 
 #[tokio::test]
 async fn a_ban_closes_what_it_counts_whatever_became_of_the_listener() {
-    for change in ["denies", "renamed", "removed"] {
+    for change in ["denies", "renamed", "reused", "removed"] {
         let site = Site::start(&[LISTS]).await;
         let mut banned = login(&site.plain(0, "127.7.0.1"), "banned").await.unwrap();
         let mut exempt = login(&site.plain(0, "127.7.0.9"), "exempt").await.unwrap();
         match change {
             "renamed" => site.rename_listener().await,
+            "reused" => site.reuse_name().await,
             "removed" => site.remove_listener().await,
             _ => {
                 site.write("other", "127.7.0.1\n");
@@ -321,6 +331,7 @@ async fn on_revoked_reaches_removed_listeners_and_the_old_process_without_a_comm
         let mut new_process = None;
         match change {
             "renamed" => site.rename_listener().await,
+            "reused" => site.reuse_name().await,
             "removed" => site.remove_listener().await,
             _ => new_process = Some(site.upgrade().await),
         }
@@ -329,7 +340,10 @@ async fn on_revoked_reaches_removed_listeners_and_the_old_process_without_a_comm
         good.ping().await.expect(change);
         drop(new_process);
     };
-    futures_util::future::join_all(["renamed", "removed", "upgraded"].map(|one| play(one))).await;
+    futures_util::future::join_all(
+        ["renamed", "reused", "removed", "upgraded"].map(|one| play(one)),
+    )
+    .await;
 }
 
 #[tokio::test]
