@@ -36,7 +36,7 @@ impl ListCoverage {
                 successors.filter(|list| list.is_by_ca_of(former, &context.algorithms)).collect();
             // If the configuration names other files, the list was removed on purpose.
             let is_needed = context.settings.crl.contains(&former.path)
-                && may_have_clients(former, former_cas, &context.authorities);
+                && may_have_clients(former, former_cas, &context.authorities, read);
             if is_needed && self.is_lost(former, &successors, context) {
                 lost.push(Arc::clone(former));
             }
@@ -46,7 +46,7 @@ impl ListCoverage {
             read.keep(list);
             expected.push(Arc::as_ptr(list));
             let message = format_args!(
-                "the list of {} is missing in this file, so the certificates that it revokes would be accepted again; put it back, or rename \
+                "the list of {} is missing in this file, so the certificates that it revokes might be accepted again; put it back, or rename \
                  the file in crl to confirm the removal",
                 list.issuer_name
             );
@@ -74,16 +74,21 @@ impl ListCoverage {
 }
 
 /// Whether clients of the list's CA can still get in: the CA is in `client_ca`, or they can send it
-/// as an intermediate.
+/// as an intermediate, and it is not revoked itself.
 fn may_have_clients(
     list: &Crl,
     former_cas: &[&CertificateFacts],
     cas: &[&CertificateFacts],
+    read: &Revocation,
 ) -> bool {
     let stays = |former: &CertificateFacts| cas.iter().any(|ca| ca.public_key == former.public_key);
     match former_cas.iter().find(|ca| list.signer.get() == Some(&ca.public_key)) {
         Some(root) if root.issuer == root.subject => stays(root),
-        Some(listed) => stays(listed) || cas.iter().any(|ca| ca.subject == listed.issuer),
+        Some(listed) => {
+            let mut issuers = cas.iter().filter(|ca| ca.subject == listed.issuer).peekable();
+            let is_alone = issuers.peek().is_none() && stays(listed);
+            is_alone || issuers.any(|ca| !read.has(&ca.public_key, &listed.serial))
+        }
         // It is unknown which of the former CAs has signed this intermediate.
         None => former_cas.iter().any(|former| stays(former)),
     }
@@ -165,11 +170,11 @@ mod tests {
     fn a_list_leaves_with_its_ca_unless_devices_can_still_send_that() {
         let (root, issuing) = root_and_issuing();
         let other = Ca::new("other");
-        for (staying, lost) in [(&other, 0), (&root, 1)] {
+        for (staying, revoked, lost) in [(&other, 7, 0), (&root, 7, 1), (&root, 1, 0)] {
             let all = [&root, &issuing, &other];
             let mut fixture = Fixture::new(&all, &[all.map(|ca| ca.list(&[7])).concat()]);
             fixture.folder.write("ca.crt", &staying.pem());
-            assert_eq!(replace_lists(&mut fixture, &staying.list(&[7])), lost);
+            assert_eq!(replace_lists(&mut fixture, &staying.list(&[revoked])), lost);
             fixture.verify(&issuing.chain(7)).unwrap_err();
         }
     }
