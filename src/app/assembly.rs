@@ -7,6 +7,8 @@ use crate::admin::instance::clients::LiveClients;
 use crate::closing::Closer;
 use crate::config::Config;
 use crate::process::lifecycle::Lifecycle;
+use crate::process::listener_set::Adopter;
+use crate::process::upgrade::migration::MigrationReceiver;
 use crate::process::upgrade::upgrader::Upgrader;
 use crate::running::active_config::ConfigDrift;
 use crate::running::bans::Bans;
@@ -162,6 +164,20 @@ impl Assembly {
             phase: self.phase.clone(),
             registries: self.worker_slots.iter().map(|slot| Arc::clone(&slot.registry)).collect(),
             stop_accepting: self.stop_accepting.clone(),
+        }
+    }
+
+    pub(crate) fn migration_receiver(
+        &self,
+        adopter: Adopter,
+        stop: CancellationToken,
+    ) -> MigrationReceiver {
+        MigrationReceiver {
+            adopter,
+            pools: self.pools.clone(),
+            wills: Arc::clone(&self.wills),
+            phase: self.phase.subscribe(),
+            stop,
         }
     }
 

@@ -16,7 +16,6 @@ use crate::process::listener_set::{ListenerSet, PreparedListeners};
 use crate::process::reload::{ReloadCounts, Reloader};
 use crate::process::signals::{ReceivedSignals, SignalHandlers};
 use crate::process::systemd::service::ReloadSocket;
-use crate::process::upgrade::migration::MigrationReceiver;
 use crate::process::upgrade::takeover;
 use crate::process::watch::config_file;
 use crate::process::watch::schedule::FileWatch;
@@ -124,7 +123,7 @@ impl Control {
                 Ok(running) => {
                     let Reloader { pools, tier, .. } = &running.changes.reloader;
                     report.send(Ok((pools.clone(), tier.clone()))).ok();
-                    running.serve().await;
+                    Box::pin(running.serve()).await;
                 }
             }
         });
@@ -159,13 +158,6 @@ impl Control {
         let api =
             self.start_api(assembly.backend(&tier, &closer), store_error, &channels, &tasks)?;
         let lifecycle = assembly.lifecycle(&tier, &closer);
-        let migration_receiver = |listeners: &ListenerSet| MigrationReceiver {
-            adopter: listeners.adopter(),
-            pools: pools.clone(),
-            wills: Arc::clone(&listeners.wills),
-            phase: lifecycle.phase.subscribe(),
-            stop: self.stop.clone(),
-        };
         let mut upgrader = assembly.upgrader(link, &tier, closer);
         // Before the first accept: banned clients already wait in the queues of inherited sockets.
         upgrader.bans.clone().start(&upgrader.ban_tasks);
@@ -176,8 +168,8 @@ impl Control {
         }
         let admin = AdminServer::start(&self.config.admin, &api, self.admin_socket)
             .map_err(StartError::Admin)?;
-        upgrader.socket =
-            takeover::complete(self.old_process, migration_receiver(&listeners), &self.config)?;
+        let receiver = assembly.migration_receiver(listeners.adopter(), self.stop.clone());
+        upgrader.socket = takeover::complete(self.old_process, receiver, &self.config)?;
         listeners.store_in_systemd();
         let reload_socket =
             path.as_ref().and_then(|_| ReloadSocket::open(&channels.reloads, &tasks));

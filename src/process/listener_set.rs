@@ -60,7 +60,7 @@ struct PreparedListener {
 
 enum PreparedTls {
     Fresh(Arc<Store>),
-    Renewed(Arc<Store>, tls::PreparedIdentity),
+    Renewed(Arc<Store>, Box<tls::PreparedIdentity>),
 }
 
 pub(crate) struct PreparedListeners(Vec<PreparedListener>);
@@ -167,7 +167,7 @@ fn identity(
     let identity = match former.and_then(|former| former.store.as_ref()) {
         Some(store) if store.name() == settings.name => store
             .prepare(tls, &files)
-            .map(|prepared| PreparedTls::Renewed(Arc::clone(store), prepared)),
+            .map(|prepared| PreparedTls::Renewed(Arc::clone(store), Box::new(prepared))),
         former => match former {
             Some(former) => former.renamed(&settings.name, tls, &files),
             None => Store::load(&settings.name, tls, &files),
@@ -184,7 +184,7 @@ impl PreparedTls {
         let store = match self {
             Self::Fresh(store) => store,
             Self::Renewed(store, prepared) => {
-                store.commit(prepared);
+                store.commit(*prepared);
                 store
             }
         };

@@ -340,10 +340,7 @@ async fn on_revoked_reaches_removed_listeners_and_the_old_process_without_a_comm
         good.ping().await.expect(change);
         drop(new_process);
     };
-    futures_util::future::join_all(
-        ["renamed", "reused", "removed", "upgraded"].map(|one| play(one)),
-    )
-    .await;
+    futures_util::future::join_all(["renamed", "reused", "removed", "upgraded"].map(play)).await;
 }
 
 #[tokio::test]

@@ -120,7 +120,7 @@ impl FileOwner {
     pub(super) fn skip_if_loaded(&self, state: &mut FileState) {
         match self {
             Self::Listener(store, _) => {
-                state.skip_if(store.files(), || store.has_loaded(&files(&System)))
+                state.skip_if(store.files(), || store.has_loaded(&files(&System)));
             }
             Self::List(access_list, which, path) => state.skip_if(vec![path.clone()], || {
                 let read = read_list(path, |path| System.read_long(path));

@@ -172,7 +172,7 @@ fn offering(site: &Site, provider: CryptoProvider, alpn: &[&str]) -> Visitor {
 
 /// Only the configured versions, algorithms and protocols are served.
 fn algorithms(site: &Site) -> Vec<Guard> {
-    let suite = |one| {
+    let with_cipher = |one| {
         offering(site, CryptoProvider { cipher_suites: vec![one], ..default_provider() }, &[])
     };
     let group =
@@ -185,9 +185,9 @@ fn algorithms(site: &Site) -> Vec<Guard> {
             TLS,
             "tls.ciphers = ['TLS_AES_256_GCM_SHA384', 'ECDHE-ECDSA-AES256-GCM-SHA384']",
         )
-        .refuses(suite(cipher_suite::TLS13_AES_128_GCM_SHA256), FAILED)
-        .refuses(suite(cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256), FAILED)
-        .admits(suite(cipher_suite::TLS13_AES_256_GCM_SHA384)),
+        .refuses(with_cipher(cipher_suite::TLS13_AES_128_GCM_SHA256), FAILED)
+        .refuses(with_cipher(cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256), FAILED)
+        .admits(with_cipher(cipher_suite::TLS13_AES_256_GCM_SHA384)),
         Guard::new(TLS, "tls.groups = ['P-256']")
             .refuses(group(kx_group::X25519), FAILED)
             .admits(group(kx_group::SECP256R1)),
