@@ -124,7 +124,7 @@ fn exemption_warnings(name: &str, own: Vec<String>, others: &[MemberResponse]) -
     }
     let warnings = instances.iter().map(|(listener, instances)| {
         format!(
-            "listener {listener} on {} still serves banned addresses that are in its allow_file; take them out of that file",
+            "listener {listener} on {} still serves banned addresses that are in its allow_file; if that is not intended, take them out, reload and ban them again",
             instances.join(", ")
         )
     });

@@ -38,8 +38,8 @@ impl Closer {
         count
     }
 
-    /// Call this after each change of the operators' bans, or of an `allow_file`. Connections whose
-    /// ban was lifted stay open.
+    /// Call this after each change of the operators' bans. Connections whose ban was lifted stay
+    /// open. A changed `allow_file` closes nobody by itself, because it may be half written.
     pub(crate) fn apply_bans(&self, bans: Arc<AddressSet>) {
         let scope = BanScope { bans, access_lists: self.listeners.access_lists() };
         let is_banned = move |connection: &ConnectionView<'_>| scope.contains(connection);

@@ -193,30 +193,15 @@ impl Bans {
     /// Applies the tier's bans to this instance.
     async fn follow(&self) {
         let mut view = self.tier.orders.view();
-        let mut listeners = self.listeners.changes();
         let mut log_limiter = LiftLogLimiter::default();
         let mut known = Arc::clone(&view.borrow_and_update().bans);
         self.apply(&known, &[], &mut log_limiter);
-        loop {
-            tokio::select! {
-                biased;
-                // A banned address may have left an `allow_file`.
-                Ok(()) = listeners.changed() => {
-                    if by_operators(&known).next().is_some() {
-                        (self.close_banned)(self.banned.by_operators());
-                    }
-                }
-                changed = view.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
-                    let bans = Arc::clone(&view.borrow_and_update().bans);
-                    // The list is also rebuilt for other orders.
-                    if bans != known {
-                        self.apply(&bans, &known, &mut log_limiter);
-                        known = bans;
-                    }
-                }
+        while view.changed().await.is_ok() {
+            let bans = Arc::clone(&view.borrow_and_update().bans);
+            // The list is also rebuilt for other orders.
+            if bans != known {
+                self.apply(&bans, &known, &mut log_limiter);
+                known = bans;
             }
         }
     }

@@ -158,7 +158,7 @@ async fn a_ban_closes_what_it_counts_whatever_became_of_the_listener() {
 }
 
 #[tokio::test]
-async fn a_ban_names_the_allow_files_that_exempt_from_it_and_applies_once_they_do_not() {
+async fn a_ban_names_the_allow_files_that_exempt_from_it_and_can_be_repeated_without_them() {
     let site = Site::start(&[LISTS, LISTS]).await;
     let mut exempt = login(&site.plain(1, "127.7.0.9"), "exempt").await.unwrap();
     assert!(!site.run("ban 127.7.0.8").await.contains("allow_file"));
@@ -167,6 +167,9 @@ async fn a_ban_names_the_allow_files_that_exempt_from_it_and_applies_once_they_d
     assert_eq!(site.run("bans").await.matches("by allow_file of devices").count(), 1);
     exempt.ping().await.unwrap();
     site.write("allow", "\n");
+    run_until_loaded(&site, "kick nobody").await;
+    exempt.ping().await.unwrap();
+    assert!(site.run("ban 127.7.0.9").await.contains("1 connection is being closed"));
     exempt.closed().await.unwrap();
 }
 
