@@ -55,6 +55,7 @@ struct PreparedListener {
     /// Index among the currently accepting listeners.
     kept: Option<usize>,
     identity: Option<PreparedTls>,
+    /// Empty if the files are known already.
     lists: AddressLists,
 }
 
@@ -103,11 +104,9 @@ pub(crate) fn prepare(
             errors.push(error);
             None
         });
-        // Known files may be incomplete because they are being written. The watch has just loaded those that are complete.
-        let known = before.iter().find(|open| open.settings.lists == settings.lists);
-        let lists = known.map_or_else(
+        let lists = known_lists(before, settings).map_or_else(
             || settings.lists.read(|path| System.read_long(path)),
-            |open| Ok(AddressLists::clone(&open.access_list.lists())),
+            |_| Ok(AddressLists::default()),
         );
         let lists = lists.unwrap_or_else(|source| {
             let listener = settings.name.clone();
@@ -134,6 +133,13 @@ pub(crate) fn prepare(
         });
     }
     if errors.is_empty() { Ok(PreparedListeners(prepared)) } else { Err(errors) }
+}
+
+/// The lists in force, if a listener has the same files. Those may be incomplete because they are
+/// being written, so only the watch reads them again.
+fn known_lists(before: &[ActiveListener], settings: &Settings) -> Option<AddressLists> {
+    let known = before.iter().find(|open| open.settings.lists == settings.lists)?;
+    Some(AddressLists::clone(&known.access_list.lists()))
 }
 
 /// New sockets, or those inherited from the old process.
@@ -282,11 +288,22 @@ impl ListenerSet {
     }
 
     /// Makes exactly these listeners accept. New ones start first. Removed ones still serve the connections in the kernel's queue.
-    pub(crate) fn commit(&mut self, prepared: PreparedListeners, config: &Config, pools: &PoolSet) {
+    pub(crate) fn commit(
+        &mut self,
+        mut prepared: PreparedListeners,
+        config: &Config,
+        pools: &PoolSet,
+    ) {
         let violations = config.bans.as_ref().map(|bans| bans.violations.clone());
         self.abuse_tracker.configure(violations);
         self.wills.configure(config.goodbye.clone());
         let before = self.active.load_full();
+        // For all listeners first, because two of them may swap their files.
+        for listener in &mut prepared.0 {
+            if let Some(lists) = known_lists(&before, &listener.settings) {
+                listener.lists = lists;
+            }
+        }
         let mut open: Vec<_> = self.open.drain(..).map(Some).collect();
         let mut active = Vec::with_capacity(prepared.0.len());
         let pools = pools.now();

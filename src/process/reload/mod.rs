@@ -87,14 +87,15 @@ impl Reloader {
         let Some(path) = self.path.clone() else {
             return refused(vec!["there is no configuration file".to_owned()]);
         };
-        let mut warnings = match order {
-            ReloadOrder::Take => self.files.load_lists().await,
-            ReloadOrder::Check => Vec::new(),
-        };
         let (active, workers) = (listeners.active.load_full(), listeners.worker_slots.len());
         let name_sockets = self.names.sockets().to_vec();
-        let prepared =
-            transaction::prepare(path, Arc::clone(&running), active, name_sockets, workers).await;
+        let reading =
+            transaction::prepare(path, Arc::clone(&running), active, name_sockets, workers);
+        // Both may take seconds, and the operator does not wait for their sum.
+        let (prepared, mut warnings) = match order {
+            ReloadOrder::Take => tokio::join!(reading, self.files.load_lists()),
+            ReloadOrder::Check => (reading.await, Vec::new()),
+        };
         if let Ok(prepared) = &prepared {
             warnings.extend(self.removed_pool_warnings(prepared));
         }

@@ -106,6 +106,10 @@ impl FileOwner {
         all
     }
 
+    pub(super) const fn is_list(&self) -> bool {
+        matches!(self, Self::List(..))
+    }
+
     /// Whether the files decide which clients get in.
     pub(super) fn is_guard(&self) -> bool {
         match self {
@@ -212,7 +216,7 @@ pub(super) fn why_not_loaded(state: &FileState) -> String {
     if state.awaited_quiet() == Some(QUIET_INCOMPLETE_LIST) {
         let seconds = QUIET_INCOMPLETE_LIST.as_secs();
         return format!(
-            "the file does not end with a line feed, so it may be cut off and is only loaded after {seconds} s"
+            "the file is empty or does not end with a line feed, so it may be cut off and is only loaded after {seconds} s"
         );
     }
     "a file is not loaded yet, because it is still being written or read".to_owned()

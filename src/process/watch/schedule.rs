@@ -2,8 +2,8 @@
 //! once for `kick` and `reload`, which act on the files as they are now.
 //!
 //! Each owner of files has its own checks, on threads that may hang, so a slow file delays no other
-//! owner. Results are only applied while [`FileWatch::run`] is polled, and thus never between the
-//! moments at which a reload reads the same files and applies them.
+//! owner. Results are only applied while [`FileWatch::run`] is polled, because a reload must
+//! not overwrite them with what it has read earlier. It takes the address lists from here.
 
 use super::certificates::{FileOwner, FileOwners, FileUpdate, why_not_loaded};
 use super::settled::FileState;
@@ -50,6 +50,8 @@ pub(crate) struct FileWatch {
     recheck_at: Option<Instant>,
     link: FileWatchLink,
     commands: Vec<WaitingCommand>,
+    /// Only address lists are checked.
+    is_reloading: bool,
 }
 
 /// A command that waits until the files of some owners are in force as they were `since`.
@@ -75,8 +77,10 @@ impl WaitingCommand {
                 reply.unusable.push(format!("{whose}: a changed file cannot be used: {mistake}"));
             }
         }
-        reply.loading.truncate(NAMED_MAX);
-        reply.unusable.truncate(NAMED_MAX);
+        for texts in [&mut reply.loading, &mut reply.unusable] {
+            let more = texts.drain(NAMED_MAX.min(texts.len())..).count();
+            texts.extend((more > 0).then(|| format!("{more} more files are not loaded")));
+        }
         // The requester may have left.
         self.reply.send(reply).ok();
     }
@@ -125,6 +129,7 @@ impl FileWatch {
             recheck_at: None,
             link,
             commands: Vec::new(),
+            is_reloading: false,
         }
     }
 
@@ -141,16 +146,21 @@ impl FileWatch {
 
     /// Applies changed files. Cancel-safe.
     pub(crate) async fn run(&mut self) -> Infallible {
+        self.is_reloading = false;
         loop {
             self.step().await;
         }
     }
 
-    /// Loads the changed address lists before a reload, which reads all other files itself. Returns
-    /// warnings about the lists that are not complete in time.
+    /// Loads the changed address lists, while a reload reads all other files. Returns warnings about
+    /// the lists that are not complete in time.
     pub(crate) async fn load_lists(&mut self) -> Vec<String> {
+        for watched in self.watched.values_mut() {
+            watched.running.take_if(|check| !check.owner.is_list());
+        }
+        self.is_reloading = true;
         let (reply, mut answer) = oneshot::channel();
-        self.add_command(|owner| matches!(owner, FileOwner::List(..)), RELOAD_WAIT_MAX, reply);
+        self.add_command(FileOwner::is_list, RELOAD_WAIT_MAX, reply);
         self.answer_commands();
         loop {
             if let Ok(reply) = answer.try_recv() {
@@ -212,6 +222,9 @@ impl FileWatch {
         self.watched.retain(|whose, _| owners.contains_key(whose));
         for (whose, owner) in owners {
             let watched = self.watched.entry(whose.clone()).or_default();
+            if self.is_reloading && !owner.is_list() {
+                continue;
+            }
             let is_awaited = self.commands.iter().any(|command| command.needs(&whose, watched));
             if let Some(running) = &mut watched.running {
                 if running.hangs.is_none() && running.since.elapsed() > HANG_TIMEOUT {
