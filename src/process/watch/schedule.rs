@@ -30,6 +30,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// How often changed files are checked until they are complete.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How often unusable files are tried again without a change, and how often for a command. A `kick`
+/// asks several times, and has to get its answer between two tries.
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
+const COMMAND_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 /// If reading takes longer, the file system hangs.
 const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -234,6 +239,7 @@ impl FileWatch {
             {
                 let since = Instant::now();
                 let mut state = watched.state.clone();
+                state.retry_after(if is_awaited { COMMAND_RETRY_PAUSE } else { RETRY_PAUSE });
                 let checked = owner.clone();
                 let task = self.checks.spawn_blocking(move || {
                     if is_awaited {

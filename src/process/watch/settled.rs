@@ -24,6 +24,8 @@ pub(crate) struct FileState {
     reloaded: Option<Stamps>,
     mistakes: Vec<String>,
     is_logged: bool,
+    /// When the files were last read. `None` has files with mistakes read again.
+    read_at: Option<Instant>,
 }
 
 /// Changed files that may still be written.
@@ -62,6 +64,12 @@ impl FileState {
     /// The first reason why the files could not be used when they were last read.
     pub(super) fn mistake(&self) -> Option<&str> {
         self.mistakes.first().map(String::as_str)
+    }
+
+    /// Has the next check read files with mistakes again, unless they were read within `pause`. An
+    /// error such as a lack of descriptors passes without a change of the file.
+    pub(super) fn retry_after(&mut self, pause: Duration) {
+        self.read_at.take_if(|at| at.elapsed() >= pause);
     }
 
     /// A reload has accepted the files.
@@ -106,7 +114,7 @@ impl FileState {
         if is_first && are_old(&stamps, system_clock()()) {
             self.stamps.clone_from(&stamps);
         }
-        let has_unlogged_mistakes = !self.mistakes.is_empty() && !self.is_logged;
+        let retries = !self.mistakes.is_empty() && (!self.is_logged || self.read_at.is_none());
         let mut is_being_written = false;
         if self.stamps != stamps {
             let now = Instant::now();
@@ -121,7 +129,7 @@ impl FileState {
                 self.pending = Some(pending);
                 return self;
             }
-        } else if !has_unlogged_mistakes {
+        } else if !retries {
             self.pending = None;
             return self;
         }
@@ -130,7 +138,13 @@ impl FileState {
         if persists && !self.is_logged {
             log_mistakes(whose, &mistakes);
         }
-        Self { stamps, mistakes, is_logged: persists, ..Self::default() }
+        Self {
+            stamps,
+            mistakes,
+            is_logged: persists,
+            read_at: Some(Instant::now()),
+            ..Self::default()
+        }
     }
 }
 
@@ -205,6 +219,26 @@ mod tests {
         state.record_reload();
         assert!(change(state.clone(), "missing").is_confirmed());
         assert!(!change(state, "another").is_confirmed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_error_that_passes_without_a_change_ends_at_the_next_retry() {
+        let mut state = FileState::default();
+        let mut reads = Vec::new();
+        for second in 0..30 {
+            state.retry_after(Duration::from_secs(10));
+            state = state.check(
+                "nobody",
+                vec![PathBuf::new()],
+                || Duration::ZERO,
+                |_| {
+                    reads.push(second);
+                    Vec::from_iter((second < 5).then(|| "too many open files".to_owned()))
+                },
+            );
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!((reads, state.mistake()), (vec![0, 1, 11], None));
     }
 
     #[test]
