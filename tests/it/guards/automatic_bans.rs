@@ -82,3 +82,52 @@ async fn each_kind_of_violation_leads_to_a_ban_except_in_shadow_mode() {
     }
     assert!(gets_in(EXCUSED, &[]).await);
 }
+
+/// Sends TLS to a plain listener until `cidr` is banned and refused. Returns the seconds left.
+async fn earn_ban(site: &Site, addr: SocketAddr, offender: &'static str, cidr: &str) -> u64 {
+    let is_refused = async |way| from(offender).visit(addr, way, &site.authority).await.is_err();
+    let offend = async || {
+        assert!(is_refused(&[Tls]).await);
+        let left_s = time_left(site, cidr).await?;
+        is_refused(&[]).await.then_some(left_s)
+    };
+    wait::for_value(cidr, offend, Option::is_some).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_network_with_an_address_in_an_allow_file_is_not_banned() {
+    let site = Site::new().await;
+    site.folder.write("allow", "127.7.7.1\n");
+    let addr = free_port();
+    let keys = text(&site, addr, "bad_connects = 2, prefix_v4 = 28", "allow_file = 'allow'");
+    let _running = site.start(&keys).await;
+    let _connected = anybody().visit(addr, &[], &site.authority).await.unwrap();
+    let neighbour = from("127.7.7.2");
+    for _ in 0..4 {
+        assert!(neighbour.visit(addr, &[Tls], &site.authority).await.is_err());
+    }
+    // Verdicts are handled in order, so this ban comes after the decision on the neighbour.
+    earn_ban(&site, addr, "127.7.8.2", "127.7.8.0/28").await;
+    assert_eq!(time_left(&site, "127.7.7.0/28").await, None);
+    neighbour.visit(addr, &[], &site.authority).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_ban_ends_by_itself_and_lasts_between_window_and_lasts_max() {
+    const OFFENDER: &str = "127.7.9.1";
+    let site = Site::new().await;
+    let addr = free_port();
+    let rest = format!("[[listeners]]\nbind = '{addr}'\n{}", pool("brokers", site.broker.addr()));
+    let with = |keys| format!("bans = {{ bad_connects = 2, lasts = '2s', {keys} }}\n{rest}");
+    let _running = site.start(&with("window = '2s', lasts_max = '2s'")).await;
+    let _connected = anybody().visit(addr, &[], &site.authority).await.unwrap();
+    earn_ban(&site, addr, OFFENDER, OFFENDER).await;
+    // The offender does not retry meanwhile, or its packets would be dropped.
+    wait::for_value("the end", async || time_left(&site, OFFENDER).await, Option::is_none).await;
+    let gets_in = async || from(OFFENDER).visit(addr, &[], &site.authority).await.is_ok();
+    wait::until_async("the offender is back", gets_in).await;
+    assert!(earn_ban(&site, addr, OFFENDER, OFFENDER).await <= 2, "the second ban is longer");
+
+    site.reload(&with("window = '1h'")).await;
+    assert!(earn_ban(&site, addr, "127.7.9.2", "127.7.9.2").await > 1800);
+}

@@ -5,8 +5,13 @@ use super::visitor::from;
 use crate::running::{RunningBinary, free_port};
 use crate::support::machine;
 use crate::support::wait;
+use rustix::process::{Uid, geteuid};
+use rustix::thread::set_thread_uid;
 use std::fmt::Write as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::Permissions;
+use std::io::Read as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixStream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -126,4 +131,30 @@ async fn a_sandboxed_process_writes_only_to_its_state_directory() {
     site.request("POST", "/api/v1/bans?cidr=192.0.2.2").await;
     wait::until("the kernel refuses", || running.log().contains("Permission denied")).await;
     assert_eq!(outside.read_dir().unwrap().count(), 0);
+}
+
+/// The socket's mode is set after its bind, so the mode alone does not keep other users out.
+#[tokio::test]
+async fn the_socket_for_upgrades_refuses_another_user_whatever_its_mode() {
+    let site = Site::new().await;
+    let running = site.start(&text(&site, "instance.handover = 'handover.sock'")).await;
+    let socket = site.folder.path().join("handover.sock");
+    wait::until("the socket exists", || socket.exists()).await;
+    for (path, mode) in [(site.folder.path(), 0o711), (socket.as_path(), 0o666)] {
+        std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+    }
+    // On Linux, each thread has its own user.
+    let connecting = std::thread::spawn(move || {
+        set_thread_uid(Uid::from_raw(geteuid().as_raw() + 1))?;
+        UnixStream::connect(socket)
+    });
+    let stranger = connecting.join().unwrap();
+    let reason = "cannot connect as another user; run as root, with a TMPDIR that all can enter";
+    if machine::skips(stranger.is_err(), "unavoidable", reason) {
+        return;
+    }
+    running.wait_logged(1, "takeover refused: the peer runs as another user").await;
+    let mut stream = stranger.unwrap();
+    stream.set_read_timeout(Some(wait::DEADLINE)).unwrap();
+    assert_eq!(stream.read(&mut [0]).unwrap(), 0);
 }

@@ -5,7 +5,7 @@
 use super::visitor::Layer::{Passthrough, Proxy, Tcp, Tls, WebSocket};
 use super::visitor::{BALANCER, Way, anybody, from};
 use crate::bans::broker;
-use crate::manual_broker::{ManualBroker, any, join};
+use crate::manual_broker::{ManualBroker, any, fall_silent, join, join_as};
 use crate::rig::Rig;
 use crate::running::reserved;
 use crate::support::client::{Client, Dialer, Stream};
@@ -14,9 +14,11 @@ use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 use crate::websocket::{REQUEST, frame};
 use futures_util::future::join_all;
+use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::{Instant, timeout};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -198,4 +200,62 @@ async fn the_hold_of_a_client_that_stays_away_ends() {
     drop(client);
     broker.wait_open(0).await;
     assert!(begun.elapsed() >= SECOND);
+}
+
+#[tokio::test]
+async fn a_stop_ends_at_its_timeout_even_within_the_grace_period() {
+    let broker = ManualBroker::start().await;
+    let drain = "[drain]\ndelay = '0s'\ngrace = '1h'\ntimeout = '1s'";
+    let rig = Rig::start_with(&[broker.addr()], "", "", drain);
+    let (mut client, _at_broker) = join(&rig, &broker, Version::V311, 600).await;
+    let begun = Instant::now();
+    rig.drain();
+    wait_ended(&mut client, "the client").await;
+    assert!(begun.elapsed() >= SECOND);
+}
+
+#[tokio::test]
+async fn a_query_to_a_silent_name_server_ends_at_its_timeout() {
+    let (broker, silent) = (broker().await, UdpSocket::bind(any()).await.unwrap());
+    let more = format!(
+        "[dns]\nservers = ['{}']\ntimeout = '50ms'\nretry = '100ms'\n\
+         [[listeners]]\nname = 'named'\nbind = '127.0.0.1:0'\npool = 'named'\n\
+         [pools.named]\ndiscover = 'dns+srv://_mqtt._tcp.brokers.test'",
+        silent.local_addr().unwrap()
+    );
+    let rig = Rig::start_with(&[broker.addr()], "", "", &more);
+    let timeouts = async || {
+        // This response is large.
+        sleep(SECOND / 4).await;
+        rig.metric("tidegate_discovery_lookups_total{pool=\"named\",outcome=\"timeout\"}").await
+    };
+    // With the default, the queries of one look-up take 8 s.
+    wait::for_value("two failed look-ups", timeouts, |count| *count >= 2.0).await;
+}
+
+#[tokio::test]
+async fn the_client_of_a_silent_host_outlasts_the_grace_only_with_on_down_keep() {
+    let (failing, spare) = (ManualBroker::start().await, broker().await);
+    // The client that has to stay would be closed first.
+    let pools = [("keep", "0s"), ("close", "2s")].map(|(name, grace)| {
+        format!(
+            "[[listeners]]\nname = '{name}'\nbind = '127.0.0.1:0'\npool = '{name}'\n\
+             [pools.{name}]\nendpoints = ['{}']\nfallback = 'brokers'\n\
+             on_down = '{name}'\non_down_grace = '{grace}'\n\
+             health = {{ interval = '200ms', fast_interval = '200ms' }}\n",
+            failing.addr()
+        )
+    });
+    let rig = Rig::start_with(&[spare.addr()], "", "", &pools.concat());
+    rig.wait_eligible(3).await;
+    let connect = async |name| {
+        let stream = TcpStream::connect(rig.addr(name)).await.unwrap();
+        let (client, at_broker) = join_as(stream, &failing, Version::V311, 600).await;
+        fall_silent(&at_broker);
+        (client, at_broker)
+    };
+    let (kept, mut closed) = (connect("keep").await, connect("close").await);
+    drop(failing);
+    wait_ended(&mut closed.0, "on_down = 'close'").await;
+    assert_eq!(kept.0.try_read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
 }

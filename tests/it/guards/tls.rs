@@ -4,8 +4,11 @@ use super::site::{Site, pool};
 use super::table::{Guard, check};
 use super::visitor::Layer::{Proxy, Tcp, Tls, WebSocket};
 use super::visitor::{Visitor, Way, anybody};
-use crate::running::free_port;
+use crate::manual_broker::any;
+use crate::rig::Rig;
+use crate::running::{free_port, reserved};
 use crate::support::certs::{Authority, Identity, authority_params};
+use crate::support::fake::{ClosedPort, FakeBroker, Script};
 use crate::support::wait;
 use crate::tls_terminator::TlsTerminator;
 use rcgen::{
@@ -225,4 +228,107 @@ async fn a_client_reaches_only_a_broker_with_the_right_certificate() {
             assert!(!gets_in().await, "{what}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_session_without_a_certificate_does_not_resume_once_one_is_required() {
+    let site = Site::new().await;
+    let addr = free_port();
+    let (layer, brokers) = (Tls.keys(), pool("brokers", site.broker.addr()));
+    let listener = format!("{brokers}[[listeners]]\nbind = '{addr}'\n{layer}{CLIENT_CA}");
+    let _running = site.start(&format!("{listener}\ntls.client_auth = 'optional'")).await;
+    let gets_in =
+        async |visitor: &Visitor| visitor.visit(addr, &[Tls], &site.authority).await.is_ok();
+    // Each one keeps its sessions in its configuration.
+    let anonymous = [&TLS12, &TLS13]
+        .map(|version| anybody().tls(site.authority.client_config_for(&[version], None)));
+    for visitor in &anonymous {
+        assert!(gets_in(visitor).await);
+    }
+    site.reload(&format!("{listener}\ntls.client_auth = 'required'")).await;
+    assert_eq!([gets_in(&anonymous[0]).await, gets_in(&anonymous[1]).await], [false; 2]);
+    assert!(gets_in(&holder(&site, &site.authority.client("own"))).await);
+}
+
+#[tokio::test]
+async fn a_client_at_a_fallback_reaches_its_broker_only_by_the_tls_of_that_pool() {
+    let site = Site::new().await;
+    let closed = ClosedPort::new(reserved()).unwrap();
+    let ca = site.folder.path().join("ca.crt");
+    let routes = [("secure", site.terminator.addr), ("plain", site.broker.addr())];
+    let routes = routes.map(|(name, broker)| {
+        format!(
+            "[[listeners]]\nname = '{name}'\nbind = '127.0.0.1:0'\npool = '{name}'\n\
+             join_timeout = '500ms'\n{}fallback = '{name}-spare'\nfallback_after = '100ms'\n\
+             {}tls = {{ ca = '{}', server_name = 'localhost' }}\n",
+            pool(name, closed.addr()),
+            pool(&format!("{name}-spare"), broker),
+            ca.display(),
+        )
+    });
+    let rig = Rig::start_with(&[site.broker.addr()], "", "", &routes.concat());
+    let gets_in = async |name| anybody().visit(rig.addr(name), &[], &site.authority).await.is_ok();
+    wait::until_async("the fallback serves", async || gets_in("secure").await).await;
+    assert!(!gets_in("plain").await);
+}
+
+#[tokio::test]
+async fn a_load_query_reaches_only_a_broker_that_load_tls_trusts() {
+    let site = Site::new().await;
+    let api = FakeBroker::start(any(), Script::Mute).await.unwrap();
+    let identity = site.authority.listener(&["own"]);
+    let https = TlsTerminator::start(api.addr(), &identity, None).await;
+    // The pool's own `tls` would trust any broker.
+    let pools = ["own", "other"].map(|name| {
+        format!(
+            "[[listeners]]\nname = '{name}'\nbind = '127.0.0.1:0'\npool = '{name}'\n\
+             {}tls.verify = false\n\
+             load.url = 'https://{{address}}:{}/{name}'\nload.interval = '1s'\n\
+             load.tls = {{ ca = 'ca.crt', server_name = '{name}' }}\n",
+            pool(name, site.terminator.addr),
+            https.addr.port(),
+        )
+    });
+    let running = site.start(&pools.concat()).await;
+    let has_received =
+        |head: &[u8]| (0..api.accepted()).any(|number| api.received(number).starts_with(head));
+    wait::until("the query with the right name", || has_received(b"GET /own")).await;
+    let is_failure = |line: &str| line.contains("reports its load") && line.contains("\"other\"");
+    wait::until("the other query fails", || running.log().lines().any(is_failure)).await;
+    assert!(!has_received(b"GET /other"));
+}
+
+#[tokio::test]
+async fn legacy_pool_needs_a_confirmation_beside_each_key_that_its_clients_avoid() {
+    let site = Site::new().await;
+    let head = format!(
+        "{}{}[[listeners]]\nbind = '127.0.0.1:0'\npool = 'brokers'\n{}tls.legacy_pool = 'legacy'",
+        pool("brokers", site.broker.addr()),
+        pool("legacy", site.terminator.addr),
+        Tls.keys(),
+    );
+    let mistakes = |keys: &str| {
+        let path = site.folder.write("legacy.toml", &format!("{head}\n{keys}"));
+        tidegate::config::load(&path).err().map(|errors| errors.to_string())
+    };
+    assert_eq!(mistakes("source.concurrent = 1"), None, "it applies to all clients");
+    for (keys, avoided) in [
+        (CLIENT_CA, "tls.client_ca"),
+        ("tls.min_version = '1.3'", "tls.min_version"),
+        (
+            "tls.ciphers = ['TLS_AES_256_GCM_SHA384', 'ECDHE-ECDSA-AES256-GCM-SHA384']",
+            "tls.ciphers",
+        ),
+        ("tls.groups = ['P-256']", "tls.groups"),
+        ("mqtt.deny.will = true", "mqtt"),
+        ("rules = [{ client_id = 'a*', pool = 'brokers' }]", "rules"),
+        ("source.client_id_connects_per_second = 1.0", "source"),
+        ("source.username_connects_per_second = 1.0", "source"),
+        ("source.username_concurrent = 1", "source"),
+        ("protocol = 'mqtt-ws'\nws.origins = ['https://app.example']", "ws.origins"),
+    ] {
+        let found = mistakes(keys).expect(keys);
+        assert!(found.contains(&format!("avoids {avoided};")), "{found}");
+    }
+    assert_eq!(mistakes("source.username_concurrent = 1\ntls.legacy_brokers_enforce = true"), None);
 }
