@@ -200,3 +200,28 @@ impl Responder {
         stream.write_all(&[&length.to_be_bytes(), &reply[..]].concat()).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_without_a_whole_query_ends_after_five_seconds() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for sent in [&b""[..], b"\0\x20half"] {
+            let responder = Rc::new(Responder::new(watch::channel(None).1, Arc::default()));
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            client.write_all(sent).await.unwrap();
+            let (stream, _) = listener.accept().await.unwrap();
+            let has_ended = || responder.connections.borrow()[0].is_finished();
+            let play = async {
+                responder.add_connection(stream);
+                sleep(Duration::from_millis(4900)).await;
+                assert!(!has_ended(), "{sent:?}");
+                sleep(Duration::from_millis(200)).await;
+                assert!(has_ended(), "{sent:?}");
+            };
+            LocalSet::new().run_until(play).await;
+        }
+    }
+}

@@ -69,3 +69,23 @@ fn restrict(folders: &[PathBuf]) -> Result<RestrictionStatus, RulesetError> {
         .add_rules(path_beneath_rules(folders, writing))?
         .restrict_self()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::ErrorKind;
+    use std::process::Command;
+
+    #[test]
+    fn a_sandboxed_thread_starts_no_program_even_from_a_writable_folder() {
+        let start = || Command::new("true").status().map(drop).map_err(|error| error.kind());
+        // A sandbox cannot be left, so it gets a thread of its own.
+        let sandboxed = std::thread::spawn(move || (restrict(&["/".into()]).unwrap(), start()));
+        let (status, inside) = sandboxed.join().unwrap();
+        assert_eq!(start(), Ok(()));
+        // The sandbox's test in tests/it/guards reports a kernel without Landlock as a skip.
+        if status.ruleset != RulesetStatus::NotEnforced {
+            assert_eq!(inside, Err(ErrorKind::PermissionDenied));
+        }
+    }
+}

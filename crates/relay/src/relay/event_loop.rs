@@ -366,6 +366,7 @@ mod tests {
     use super::*;
     use crate::listener::AdmittedConnection;
     use crate::reactor::{EventToken, Side};
+    use crate::relay::connection::Connection;
     use crate::relay::{BufferBudget, ConnectionRegistry};
     use rustix::event::{EventfdFlags, eventfd};
     use std::os::fd::OwnedFd;
@@ -441,6 +442,28 @@ mod tests {
                 assert_eq!(polls.get(), fired + 1);
             }
         }
+    }
+
+    #[test]
+    fn a_panic_ends_only_its_own_connection() {
+        let budget = Arc::new(BufferBudget::new(1 << 20, 1));
+        let registry = Arc::new(ConnectionRegistry::new(budget).unwrap());
+        let inbox = Arc::new(WorkerInbox::<AdmittedConnection>::new(Arc::clone(&registry)));
+        let mut event_loop = EventLoop::new(inbox, WorkerClock::default());
+        let (peer, clock) = (([127, 0, 0, 1], 0).into(), WorkerClock::default());
+        let now = Instant::now().into_std();
+        let keys = [true, false, true].map(|is_sound| {
+            let connection =
+                registry.enter(|waker| Connection::new(waker, Arc::default(), peer, now, &clock));
+            let set_up = Box::pin(async move {
+                assert!(is_sound, "a fault in one connection");
+                std::future::pending().await
+            });
+            let key = connection.waker.key;
+            event_loop.begin(key, Session::with_set_up(set_up, connection));
+            key
+        });
+        assert_eq!(keys.map(|key| event_loop.session(key).is_some()), [true, false, true]);
     }
 
     #[test]

@@ -250,6 +250,14 @@ async fn join_any_pool(
 }
 
 #[cfg(test)]
+impl<P> Session<P> {
+    /// No known input causes a panic, so the test of one brings its own set-up.
+    pub(super) fn with_set_up(set_up: SetUp<P>, connection: Arc<Connection>) -> Self {
+        Self { stage: Stage::SetUp(set_up, connection), admitted: None }
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::listener::AdmittedConnection;
