@@ -42,7 +42,7 @@ impl RevocationRecheck {
         let mut verifiers = Vec::new();
         let mut revoked_cas = BTreeSet::new();
         for trust in trusts {
-            let listed = with_issuers(&Vec::from_iter(trust.authorities.iter()), &algorithms);
+            let listed = with_issuers(&trust.authorities.iter().collect::<Vec<_>>(), &algorithms);
             let revoked = cut_off(&listed, &revocation).into_iter();
             revoked_cas.extend(revoked.map(|at| listed[at].facts.subject.clone()));
             verifiers.push(ClientVerifier::new(listed, Revocation::default(), rules, &settings));
@@ -87,14 +87,14 @@ impl RevocationRecheck {
         let listed = verifier.listed();
         // webpki returns only one error of all paths, and a client can provoke others.
         let has_path = Cell::new(false);
-        let verified = verifier.verify(own, intermediates, at, &|path, anchor| {
+        let outcome = verifier.verify(own, intermediates, at, &|path, anchor| {
             has_path.set(true);
             let is_revoked = lists.check_path(path, &self.rules, now) == Err(Error::CertRevoked)
                 || (self.revoked_cas.contains(&listed[anchor].facts.subject)
                     && cut_off(listed, &lists).contains(&anchor));
             if is_revoked { Err(Error::CertRevoked) } else { Ok(()) }
         });
-        has_path.get().then(|| verified.is_err())
+        has_path.get().then(|| outcome.is_err())
     }
 }
 
