@@ -116,6 +116,18 @@ fn the_comments_for_emqx_work_alone_and_together_when_they_are_uncommented() {
 }
 
 #[test]
+fn the_line_that_turns_holds_off_works_where_the_comment_puts_it() {
+    let folder = Folder::new();
+    assert_eq!(init(&folder, "tier", "--emqx --brokers emqx:1883").0, Some(0));
+    let text = fs::read_to_string(folder.path().join("tier/tidegate.toml")).unwrap();
+    let (_, rest) = text.split_once("the first line of the file: ").unwrap();
+    let line = rest.lines().next().unwrap();
+    let file = folder.write("tier/edited.toml", &format!("{line}\n{text}"));
+    let config = tidegate::config::load(&file).unwrap();
+    assert!(!config.goodbye.holds("status/meter-7", "meter-7", None));
+}
+
+#[test]
 fn nothing_is_written_if_one_file_exists() {
     let folder = Folder::new();
     folder.write("lb-2.toml", "mine");

@@ -21,9 +21,16 @@ health.fall = 2
 /// The end of a pool of EMQX nodes. Each paragraph of comments works by itself when its settings are uncommented.
 ///
 /// `routing.empty_after` is left out on purpose: the clients that it moves lose their sessions.
+/// `goodbye.except` is only described: a `[goodbye]` table here would take the pool's later keys.
 const EMQX: &str = r#"health.probe = "http" # asks port 18083 whether a node wants new clients
 # Open-source EMQX before 5.9 logs a warning for that, hourly. health.path = "/status" avoids it.
 on_down = "keep" # EMQX lets the clients of a dead host in nowhere for two minutes
+
+# tidegate holds the will of a client that it moves. Two setups need care (docs/emqx.md):
+# - With durable_sessions.enable = true, EMQX before 5.9 loses messages in a hold. Turn holds off.
+# - A presence webhook can get client.disconnected after the next client.connected, and show a
+#   connected device as offline. Let it compare their timestamps, or turn holds off.
+# To turn holds off, make this the first line of the file: goodbye.except = [{ client_id = "*" }]
 
 # docs/guide/5-emqx.md explains the settings below. Uncomment them in the files of all instances.
 
