@@ -70,7 +70,7 @@ readToken: false
 createSecrets: true
 
 # Maximum number of client connections per instance. It must fit the memory limit in resources below: on 96 cores, 1Gi
-# holds 50000 with TLS and the buffers of 1200 slow downloads. Raise the memory request to what your clients take.
+# holds 50000 with TLS and buffers for slow downloads. Raise the memory request to what your clients take.
 maxConnections: 50000
 # Connections that a drain closes per second. A stop closes faster if its last clients would have too little time to come back
 # before their wills are published: by default above 25000 connections. To keep to the rate and give each client a whole hold,
