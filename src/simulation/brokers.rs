@@ -250,6 +250,7 @@ impl Brokers {
     pub(super) fn record_departure(&mut self, number: usize) {
         let link = &mut self.links[number];
         link.left_at = Some(now_ms());
+        self.devices[link.device].on_disconnect();
         if link.end.is_none() && self.devices[link.device].feed.is_some() {
             self.orphans.insert(number);
         }

@@ -9,6 +9,8 @@ pub(super) enum Change {
     Nothing,
     Password,
     ClientId,
+    /// Its token expires while it is connected, and it gets a new one only after a refusal.
+    TokenWhenRefused,
 }
 
 /// Messages that the broker sends the device all the time, and that are lost if only a hold receives them.
@@ -49,6 +51,8 @@ pub(super) struct Device {
     pub(super) gives_up: LinkEnd,
     /// From then on, every broker refuses its password.
     pub(super) expires_at: Ms,
+    /// Its password, unless that changes with each CONNECT.
+    pub(super) token: u32,
 }
 
 impl Device {
@@ -67,12 +71,26 @@ impl Device {
             patience: None,
             gives_up: LinkEnd::Cut,
             expires_at: Ms::MAX,
+            token: 0,
         }
     }
 
     /// With a will on a topic of its own.
     pub(super) const fn with_will(id: u32) -> Self {
         Self { will: Some(DeviceWill { topic: id, delay_s: 0 }), ..Self::plain(id) }
+    }
+
+    pub(super) fn on_disconnect(&mut self) {
+        if self.change == Change::TokenWhenRefused {
+            self.expires_at = 0;
+        }
+    }
+
+    pub(super) fn on_refusal(&mut self) {
+        if self.change == Change::TokenWhenRefused && self.expires_at == 0 {
+            self.expires_at = Ms::MAX;
+            self.token += 1;
+        }
     }
 
     /// Its CONNECT of MQTT 5.0. `attempt` differs each time.
@@ -93,7 +111,7 @@ impl Device {
             body.extend(text("offline".to_owned()));
         }
         body.extend(text(format!("tenant-{}", self.tenant)));
-        body.extend(text(format!("token-{}", varying(Change::Password))));
+        body.extend(text(format!("token-{}", self.token ^ varying(Change::Password))));
         [&[0x10, u8::try_from(body.len()).unwrap()], &body[..]].concat()
     }
 }

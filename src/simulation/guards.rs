@@ -3,22 +3,14 @@
 use super::devices::Device;
 use super::threads::sleep_ms;
 use super::world::{Setup, World};
-use crate::running::listeners::ActiveListener;
 use hyper::Method;
-use std::sync::Arc;
 use std::time::Duration;
-use tidegate_relay::listener::{ConnectionLimit, ListenerLimits};
 
 /// Until this is called, an instance publishes no guards, like an earlier release.
 fn set_listener(world: &World, instance: usize, deny_file: Option<&str>) {
-    let process = world.process(instance);
-    let mut settings = process.lifecycle.active_config.borrow().config.listeners[0].clone();
-    settings.lists.deny = deny_file.map(Into::into);
-    let limits =
-        ListenerLimits::new(&settings, ConnectionLimit::new(1), Arc::default(), &Arc::default());
-    let access_list = Arc::clone(limits.access_list());
-    let listener = ActiveListener { addr: settings.bind, settings, store: None, access_list };
-    process.upgrader.link.listeners.replace(vec![listener]);
+    world
+        .process(instance)
+        .set_listener(|settings| settings.lists.deny = deny_file.map(Into::into));
 }
 
 async fn has_problem(world: &World) -> bool {

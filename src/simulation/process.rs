@@ -13,6 +13,7 @@ use crate::process::lifecycle::Lifecycle;
 use crate::process::upgrade::upgrader::Upgrader;
 use crate::running::active_config::ActiveConfig;
 use crate::running::cluster_link::ClusterLink;
+use crate::running::listeners::ActiveListener;
 use crate::running::own_sockets::OwnSockets;
 use crate::running::phase::InstancePhase;
 use crate::running::pool_set::PoolSet;
@@ -30,7 +31,9 @@ use tidegate_brokers::discovery::Resolver;
 use tidegate_brokers::health::VirtualProber;
 use tidegate_brokers::pool::Pool;
 use tidegate_gossip::Cluster;
-use tidegate_relay::listener::{ConnectionLimit, WorkerSlot};
+use tidegate_relay::listener::{
+    ConnectionLimit, ListenerLimits, Settings as ListenerSettings, WorkerSlot,
+};
 use tidegate_relay::relay::socketless::{SocketlessListener, SocketlessPool};
 use tidegate_relay::relay::{BufferBudget, ConnectionOrigin, ConnectionRegistry, WorkerClock};
 use tidegate_relay::wills::Wills;
@@ -295,6 +298,32 @@ impl Process {
 
     pub(super) fn pool(&self) -> Arc<Pool> {
         Arc::clone(self.worker.pool())
+    }
+
+    /// Puts the configured listener in force, with a change. Until then the process has none.
+    pub(super) fn set_listener(&self, change: impl FnOnce(&mut ListenerSettings)) {
+        let mut settings = self.lifecycle.active_config.borrow().config.listeners[0].clone();
+        change(&mut settings);
+        let limits = ListenerLimits::new(
+            &settings,
+            ConnectionLimit::new(1),
+            Arc::default(),
+            &Arc::default(),
+        );
+        let access_list = Arc::clone(limits.access_list());
+        let listener = ActiveListener { addr: settings.bind, settings, store: None, access_list };
+        self.upgrader.link.listeners.replace(vec![listener]);
+    }
+
+    /// Sends all new clients to the pool of the fallback, as the reload of a migration does.
+    pub(super) fn migrate(&self) {
+        let origin = ConnectionOrigin { pool: STANDBY.to_owned(), ..ConnectionOrigin::default() };
+        self.set_listener(|settings| {
+            settings.name.clone_from(&origin.listener);
+            settings.pool.clone_from(&origin.pool);
+        });
+        let pool = Arc::clone(&self.upgrader.link.pools.now().get(STANDBY).unwrap().pool);
+        self.worker.new_pool.get_or_init(|| SocketlessPool { pool, origin: Arc::new(origin) });
     }
 
     pub(super) fn accepts(&self) -> bool {

@@ -10,7 +10,7 @@ use super::world::{ClientSide, World};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tidegate_brokers::pool::{LateAnswer, Pool, Slot};
 use tidegate_relay::relay::socketless::{
@@ -48,6 +48,8 @@ pub(super) struct Worker {
     listener: Arc<SocketlessListener>,
     /// The listener's pool, and then its fallback.
     pools: Vec<SocketlessPool>,
+    /// The pool that a reload has given the listener instead.
+    pub(super) new_pool: OnceLock<SocketlessPool>,
     /// By the key in the registry.
     relayed: Mutex<Vec<Option<Relayed>>>,
 }
@@ -66,6 +68,7 @@ impl Worker {
             thread,
             listener: Arc::new(listener),
             pools,
+            new_pool: OnceLock::new(),
             relayed: Mutex::default(),
         });
         worker.thread.spawn(Arc::clone(&worker).follow_orders());
@@ -113,7 +116,8 @@ impl Worker {
                 (device.gives_up == LinkEnd::InOrder).then_some(EarlyPacket::Disconnect),
             )
         };
-        let found = connection.search(&connect, &self.pools, &dialer, client_end.shared()).await;
+        let pools = self.new_pool.get().map_or(&self.pools[..], std::slice::from_ref);
+        let found = connection.search(&connect, pools, &dialer, client_end.shared()).await;
         let Some((slot, SimulatedLink { side: Some(broker), .. })) = found else {
             return connection.conclude(None, false);
         };

@@ -208,7 +208,10 @@ impl ClientSide {
 impl Drop for ClientSide {
     fn drop(&mut self) {
         match self.stage {
-            ClientStage::Waiting => self.come_back(self.world.setup.back_off.clone()),
+            ClientStage::Waiting => {
+                self.world.brokers.lock().devices[self.device].on_refusal();
+                self.come_back(self.world.setup.back_off.clone());
+            }
             ClientStage::Connected(link) => {
                 let mut brokers = self.world.brokers.lock();
                 brokers.record_departure(link);

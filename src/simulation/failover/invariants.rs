@@ -1,7 +1,7 @@
 //! The promises of failover. They have no tolerance.
 
 use super::play::{Record, SAMPLE_INTERVAL};
-use super::scenario::{AffinityKey, FaultKind, Order, Scenario};
+use super::scenario::{AffinityKey, FaultKind, LostPasswords, Order, Scenario};
 use crate::simulation::brokers::Link;
 use crate::simulation::devices::Change;
 use crate::simulation::threads::Ms;
@@ -21,10 +21,12 @@ pub(super) enum Verdict {
 /// Judges a play.
 pub(super) type Invariant = fn(&Scenario, &Record) -> Verdict;
 
-pub(super) const INVARIANTS: [(&str, Invariant); 3] = [
+pub(super) const INVARIANTS: [(&str, Invariant); 5] = [
     ("no fallback beside a working broker", no_fallback_beside_a_working_broker),
     ("sticky clients stay", sticky_clients_stay),
     ("denials pause optional jobs", denials_pause_optional_jobs),
+    ("jobs end if their clients get in", jobs_end_if_their_clients_get_in),
+    ("no healthy broker is named", no_healthy_broker_is_named),
 ];
 
 /// The fallback never starts if an own broker was up and would have accepted all along.
@@ -74,7 +76,7 @@ fn was_out_of_service(broker: usize, link: &Link, scenario: &Scenario, record: &
 const PAUSE: Ms = 59_000;
 
 /// A job that need not run pauses after its first clients, if these keep their ids and are all
-/// denied.
+/// denied. It may go on once one of them has got in at a new place.
 fn denials_pause_optional_jobs(scenario: &Scenario, record: &Record) -> Verdict {
     let mut verdict = Verdict::Untested;
     for ((process, cause), seen) in &record.optional_jobs {
@@ -97,8 +99,12 @@ fn denials_pause_optional_jobs(scenario: &Scenario, record: &Record) -> Verdict 
         if !first.iter().all(|(at, link)| is_denied_after(*at, link, record)) {
             continue;
         }
-        if closes.len() > FIRST_CLIENTS {
-            let count = closes.len();
+        let arrivals = first.iter().filter_map(|(_, link)| Some(&record.links[link.next?]));
+        let moved =
+            arrivals.filter(|next| first.iter().all(|(_, link)| link.broker != next.broker));
+        let moved_at = moved.map(|next| next.accepted_at).min().unwrap_or(Ms::MAX);
+        let count = closes.iter().filter(|(at, _)| *at < moved_at).count();
+        if count > FIRST_CLIENTS {
             return Verdict::Broken(format!(
                 "{cause:?} closes {count} clients at process {process}"
             ));
@@ -114,4 +120,32 @@ fn is_denied_after(closed_at: Ms, link: &Link, record: &Record) -> bool {
     let mut denials = record.denials.iter().filter(|(_, device)| *device == link.device);
     record.devices[link.device].change == Change::Nothing
         && denials.any(|(at, _)| (closed_at..accepted_at).contains(at))
+}
+
+/// No job stays paused if the brokers accept every valid login, even if each client is denied first.
+fn jobs_end_if_their_clients_get_in(scenario: &Scenario, record: &Record) -> Verdict {
+    if !scenario.keeps_passwords() || record.optional_jobs.is_empty() {
+        return Verdict::Untested;
+    }
+    record.unfinished_jobs.first().map_or(Verdict::Held, |job| Verdict::Broken(format!("{job:?}")))
+}
+
+/// A broker that accepts every valid login is never named as one that accepts none.
+fn no_healthy_broker_is_named(scenario: &Scenario, record: &Record) -> Verdict {
+    if record.denials.is_empty() || scenario.lost_passwords == LostPasswords::AfterTheReturn {
+        return Verdict::Untested;
+    }
+    let is_healthy = |broker| {
+        scenario.faults.iter().filter(|fault| fault.broker == broker).all(|fault| {
+            scenario.lost_passwords == LostPasswords::Nowhere
+                && matches!(
+                    fault.kind,
+                    FaultKind::Dies | FaultKind::Unreachable | FaultKind::Limited
+                )
+        })
+    };
+    match record.named_at.iter().find(|(broker, _)| is_healthy(**broker)) {
+        Some((broker, at)) => Verdict::Broken(format!("broker {broker} at {at} ms")),
+        None => Verdict::Held,
+    }
 }

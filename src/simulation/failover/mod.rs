@@ -17,12 +17,13 @@ use scenario::{FaultKind, Scenario};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 260;
 
 /// The result of one seed.
 struct Judged {
     verdicts: [Verdict; INVARIANTS.len()],
     has_used_fallback: bool,
+    has_named_broker: bool,
     /// A hash of all connections. Two builds with equal hashes have behaved alike.
     digest: u64,
 }
@@ -37,6 +38,7 @@ fn judge(seed: u64) -> Judged {
     Judged {
         verdicts: INVARIANTS.map(|(_, invariant)| invariant(&scenario, &record)),
         has_used_fallback: record.fallback_at.is_some(),
+        has_named_broker: !record.named_at.is_empty(),
         digest: digest((&record.links, &record.denials, record.fallback_at)),
     }
 }
@@ -106,9 +108,10 @@ fn no_failover_does_harm_in_any_kind_of_pool() {
         assert!(is_replay || all.len() < 100 || held + broken > 0, "no seed tests \"{name}\"");
     }
     let fallbacks = all.values().filter(|one| one.has_used_fallback).count();
+    let named = all.values().filter(|one| one.has_named_broker).count();
     let digests: Vec<_> = all.values().map(|one| one.digest).collect();
     println!(
-        "seeds {:?}: {fallbacks} use the fallback; digest {:016x}",
+        "seeds {:?}: {fallbacks} use the fallback, {named} name a broker; digest {:016x}",
         seeds.range(),
         digest(digests)
     );

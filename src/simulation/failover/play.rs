@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use tidegate_api::closing::JobView;
-use tidegate_tier::closing::job::JobCause;
+use tidegate_tier::closing::job::{JobCause, JobPhase};
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::orders::Override;
@@ -22,6 +22,12 @@ const RECOVERY: Ms = 30_000;
 
 /// How long the play goes on after its last order.
 const AFTERMATH: Ms = 30_000;
+
+/// A job that a fault has paused tries a client after one minute, and again after two.
+const JOB_TIME_MAX: Ms = 120_000;
+
+/// The jobs that need not run.
+const OPTIONAL: [JobCause; 3] = [JobCause::Fallback, JobCause::Level, JobCause::Rules];
 
 /// What has happened in a play. Processes have the numbers of their instances.
 #[derive(Debug, Default)]
@@ -36,19 +42,30 @@ pub(super) struct Record {
     pub(super) out_of_service: BTreeMap<(usize, usize), Vec<Ms>>,
     /// By process and cause: the first and the last sample of the first job that need not run.
     pub(super) optional_jobs: BTreeMap<(usize, JobCause), RangeInclusive<Ms>>,
+    /// The jobs that have clients left at the end.
+    pub(super) unfinished_jobs: Vec<JobView>,
+    /// When each broker was first named as one that accepts no login.
+    pub(super) named_at: BTreeMap<usize, Ms>,
 }
 
 pub(super) fn play(scenario: &Scenario) -> Record {
     let scenario = scenario.clone();
     scenario.setup.clone().run(async move |world| {
         let fleet: Vec<_> = (0..scenario.devices).map(|id| (scenario.device(id), None)).collect();
-        world.populate(fleet, 1).await;
+        // More impatient devices at once would take over a minute to pass `admission`.
+        for part in fleet.chunks(90) {
+            world.populate(part.to_vec(), 1).await;
+        }
+        for number in 0..scenario.outsiders {
+            world.arrive(scenario.outsider(number), None);
+        }
         let mut record = Record::default();
         tokio::select! {
             biased;
             () = act(&scenario, &world) => {}
             () = observe(&world, &mut record) => {}
         }
+        record.unfinished_jobs = unfinished_jobs(&world);
         let brokers = world.brokers.lock();
         Record {
             devices: brokers.devices.clone(),
@@ -90,6 +107,15 @@ async fn act(scenario: &Scenario, world: &Arc<World>) {
     sleep_ms(recovered_at.saturating_sub(now_ms())).await;
     give(world, scenario.order_after_faults).await;
     sleep_ms(AFTERMATH).await;
+    if scenario.keeps_passwords() {
+        world.wait_until(JOB_TIME_MAX, || unfinished_jobs(world).is_empty()).await;
+    }
+}
+
+fn unfinished_jobs(world: &World) -> Vec<JobView> {
+    let processes = world.running(None);
+    let jobs = processes.iter().flat_map(|process| process.lifecycle.closer.jobs(""));
+    jobs.filter(|job| job.left > 0).collect()
 }
 
 async fn suffer(world: Arc<World>, Fault { broker, kind, during }: Fault) {
@@ -144,6 +170,21 @@ async fn give(world: &World, order: Option<Order>) {
         None => return,
         Some(Order::Level) => format!("pools/{POOL}/level"),
         Some(Order::Empty { broker }) => format!("endpoints/{}/empty", endpoint(broker)),
+        // The closes of two jobs could not be told apart.
+        Some(Order::Migrate { .. })
+            if is_fallback_on(world) || !unfinished_jobs(world).is_empty() =>
+        {
+            return;
+        }
+        Some(Order::Migrate { has_passwords }) => {
+            if !has_passwords {
+                lose_passwords(world, world.setup.brokers);
+            }
+            for process in world.running(None) {
+                process.migrate();
+            }
+            format!("pools/{POOL}/level?rules")
+        }
     };
     world.order(0, &route).await;
 }
@@ -166,6 +207,11 @@ async fn observe(world: &World, record: &mut Record) {
                     record.out_of_service.entry(key).or_default().push(now_ms());
                 }
             }
+            for report in process.pool().report() {
+                if report.traffic.logins_failed_at.is_some() {
+                    record.named_at.entry(broker_at(report.view.id())).or_insert_with(now_ms);
+                }
+            }
             for job in process.lifecycle.closer.jobs("") {
                 record.saw_job(process.number, &job);
             }
@@ -175,10 +221,14 @@ async fn observe(world: &World, record: &mut Record) {
 
 impl Record {
     fn saw_job(&mut self, process: usize, job: &JobView) {
-        let mut causes = JobCause::ALL.into_iter().filter(|cause| cause.is_optional());
-        let Some(cause) = causes.find(|cause| cause.label() == job.cause) else {
+        let Some(cause) = OPTIONAL.into_iter().find(|cause| cause.label() == job.cause) else {
             return;
         };
+        // A job that only waits for its clients closes none, but another one may.
+        if job.phase == JobPhase::AwaitingClients.label() || job.phase == JobPhase::Resting.label()
+        {
+            return;
+        }
         let during =
             self.optional_jobs.entry((process, cause)).or_insert_with(|| now_ms()..=now_ms());
         // A second `level` replaces a paused run without a gap.

@@ -86,7 +86,13 @@ pub(super) struct Fault {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Order {
     Level,
-    Empty { broker: usize },
+    Empty {
+        broker: usize,
+    },
+    /// `level --rules`, after the listener has got the fallback's pool as its own.
+    Migrate {
+        has_passwords: bool,
+    },
 }
 
 /// The brokers that have lost their passwords when the faults are over.
@@ -107,6 +113,10 @@ pub(super) struct Scenario {
     pub(super) devices: u32,
     pub(super) patience: Option<Ms>,
     pub(super) changing_id_percent: u8,
+    /// These devices are denied once at each reconnect, and then get in.
+    pub(super) renewing_percent: u8,
+    /// So many further devices keep trying, and no broker accepts them.
+    pub(super) outsiders: u32,
     /// While the faults last, so many devices reconnect at once, with this time between two waves.
     pub(super) wave: u32,
     pub(super) wave_gap: Ms,
@@ -141,6 +151,8 @@ impl Scenario {
             devices: rng.u32(20..90),
             patience: draw(&[None, Some(3000), Some(5000), Some(30_000)], rng),
             changing_id_percent: draw(&[0, 0, 0, 30], rng),
+            renewing_percent: 0,
+            outsiders: 0,
             wave: draw(&[1, 2, 12], rng),
             wave_gap: draw(&[1000, 3000, 9000], rng),
             faults: draw_faults(brokers, rng),
@@ -149,7 +161,34 @@ impl Scenario {
             order_after_faults: draw(&[None, Some(Order::Level)], rng),
         };
         scenario.draw_pool_settings(rng);
+        scenario.renewing_percent = draw(&[0, 0, 30, 100], rng);
+        scenario.outsiders = draw(&[0, 0, 1, 6], rng);
+        if scenario.setup.has_fallback && rng.u8(..3) == 0 {
+            scenario.order_after_faults = Some(Order::Migrate { has_passwords: rng.bool() });
+        }
+        if rng.u8(..4) == 0 {
+            scenario.make_restart(rng);
+        }
         scenario
+    }
+
+    /// The faulty brokers only restart, and the operator fills them again. Jobs then have the most
+    /// to do, and every denial is the client's own fault.
+    fn make_restart(&mut self, rng: &mut Rng) {
+        for fault in &mut self.faults {
+            fault.kind = FaultKind::Dies;
+            fault.during.end = fault.during.start + 45_000;
+        }
+        if !self.setup.has_fallback || rng.bool() {
+            self.faults.truncate(1);
+            self.setup.backups = 0;
+            self.outsiders = self.outsiders.max(1);
+            self.devices *= 3;
+            self.order_after_faults = None;
+        }
+        self.wave = draw(&[0, 0, 1], rng);
+        self.lost_passwords = LostPasswords::Nowhere;
+        self.order_after_faults.get_or_insert(Order::Level);
     }
 
     fn draw_pool_settings(&mut self, rng: &mut Rng) {
@@ -190,13 +229,33 @@ impl Scenario {
         (0..self.setup.brokers).any(works)
     }
 
+    /// Whether every broker accepts all valid logins once the faults are over.
+    pub(super) fn keeps_passwords(&self) -> bool {
+        self.lost_passwords == LostPasswords::Nowhere
+            && !matches!(self.order_after_faults, Some(Order::Migrate { has_passwords: false }))
+    }
+
+    /// A device that no broker accepts. Every other one has a password of the fleet, and is denied
+    /// for its client id.
+    pub(super) fn outsider(&self, number: u32) -> Device {
+        Device {
+            expires_at: 0,
+            token: (number + 1) % 2,
+            patience: self.patience,
+            ..Device::plain(self.devices + number)
+        }
+    }
+
     /// A device of the fleet.
     pub(super) fn device(&self, id: u32) -> Device {
         let changes_id = fastrand::u8(..100) < self.changing_id_percent;
+        let renews = !changes_id && id * 100 < self.devices * u32::from(self.renewing_percent);
+        let change = if renews { Change::TokenWhenRefused } else { Change::Nothing };
         Device {
+            token: if renews { 1000 * (id + 1) } else { 0 },
             tenant: fastrand::u8(..8),
             will: Device::with_will(id).will.filter(|_| fastrand::bool()),
-            change: if changes_id { Change::ClientId } else { Change::Nothing },
+            change: if changes_id { Change::ClientId } else { change },
             gives_up: if fastrand::bool() { LinkEnd::InOrder } else { LinkEnd::Cut },
             absence: Some((100, 3000)),
             patience: self.patience,
