@@ -232,9 +232,13 @@ impl Closer {
                 }
             };
             count += connections.len();
+            let followed = connections.iter().take_while(|_| key.cause.is_optional());
+            let sources = followed.filter_map(|one| one.chosen.broker_key()).collect();
+            let tag = key.tag();
             // The time is read under the lock, so that it is not before the last step.
             let mut table = self.table.lock();
             table.submit(JobRequest { key, pace, admission, connections, rule }, &peers, now());
+            table.set_sources(tag, sources);
             drop(table);
             self.submitted.notify_one();
         }

@@ -58,6 +58,11 @@ impl ChosenConnection {
         self.connection.revocation()
     }
 
+    /// The key of the connection's pool and broker.
+    pub fn broker_key(&self) -> Option<WillKey> {
+        self.connection.details().broker_key(self.origin())
+    }
+
     /// The key of its client id, by which the client's return is recognised, and when the connection began.
     pub fn client_key(&self) -> Option<(WillKey, Instant)> {
         let id = self.connection.details().keys(self.connection.origin()).id?;

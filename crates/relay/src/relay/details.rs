@@ -229,7 +229,14 @@ impl Details {
             login: self.will.as_ref().and_then(|will| will.login),
             topic: self.will.as_ref().and_then(|will| Some(will.topic.as_ref()?.key)),
             tenant: Some(Tenant::of(names)),
+            broker: None,
         }
+    }
+
+    /// See [`ClientKeys::broker`].
+    pub(super) fn broker_key(&self, origin: &ConnectionOrigin) -> Option<WillKey> {
+        let address = self.endpoint?.to_string();
+        Some(WillKey::of([Some(origin.pool.as_bytes()), Some(address.as_bytes())]))
     }
 
     /// The keys of the holds that it may end, once a broker has accepted it.

@@ -90,7 +90,7 @@ impl FoundClient {
             Self::Connection(key, tenant, age_ms) => (key, tenant, age_ms),
         };
         let (id, topic) = if is_topic(key) { (None, Some(key)) } else { (Some(key), None) };
-        let keys = ClientKeys { id, login: None, topic, tenant };
+        let keys = ClientKeys { id, login: None, topic, tenant, broker: None };
         AgedComeback(Comeback { keys, stage: ComebackStage::Accepted }, age_ms)
     }
 }

@@ -9,11 +9,13 @@
 //!
 //! A denied login counts only in a job that [need not run](JobCause::is_optional). In the others, a
 //! few expired passwords would keep the whole fleet on a broker that is dead or cut off.
+//!
+//! A client is judged by its last login, because many renew an expired token only after a denial.
 
 use super::job::JobCause;
-use crate::wills::ComebackStage;
 use crate::wills::table::{EntryNumber, MOVE_TIME, MoveOutcome};
-use std::collections::VecDeque;
+use crate::wills::{ComebackStage, WillKey};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 /// The clients that a member closes before any has got in, and the fewest that pause a job. One or two may be over a quota.
@@ -25,7 +27,7 @@ const GROWTH: usize = 4;
 /// The brake judges by so many of the latest clients that came back. A job that has gone well for long must still notice brokers that fill up.
 const SAMPLE: usize = 64;
 
-/// A pause is shown after this time. Shorter ones only mean that logins are slow.
+/// A pause is shown after this time. Shorter ones only mean that logins are slow, or that clients renew their tokens.
 const SHOWN_AFTER: Duration = Duration::from_secs(5);
 
 /// A paused job closes one more client after this time, and again whenever the pause has doubled. The clients that it waits for may have
@@ -64,6 +66,11 @@ pub struct MoveBrake {
     cause: JobCause,
     /// Clients whose denials count against the job.
     denied: usize,
+    /// The brokers from which the job takes clients.
+    pub(super) sources: BTreeSet<WillKey>,
+    /// Denied clients that have got in again. While all of those are back at the sources, the job
+    /// moves nobody, so their denials stand.
+    readmitted: Vec<EntryNumber>,
     /// Clients that were closed and have not got in.
     under_way: usize,
     under_way_max: usize,
@@ -85,6 +92,8 @@ impl MoveBrake {
         Self {
             cause,
             denied: 0,
+            sources: BTreeSet::new(),
+            readmitted: Vec::new(),
             under_way: 0,
             under_way_max: FIRST_CLIENTS,
             arrived: 0,
@@ -121,7 +130,7 @@ impl MoveBrake {
 
     /// A closed client has come back.
     pub fn record_return(&mut self, outcome: MoveOutcome) {
-        let MoveOutcome { client, stage, is_first, .. } = outcome;
+        let MoveOutcome { client, stage, before, broker, .. } = outcome;
         if stage == ComebackStage::Denied && !self.cause.is_optional() {
             self.under_way = self.under_way.saturating_sub(1);
             self.returned.retain(|(known, _)| *known != client);
@@ -130,22 +139,34 @@ impl MoveBrake {
             return;
         }
         self.denied += usize::from(stage == ComebackStage::Denied);
-        let is_in = stage == ComebackStage::Accepted;
-        if is_in {
-            self.under_way = self.under_way.saturating_sub(1);
-            self.arrived += 1;
-        }
+        let was_denied = before == Some(ComebackStage::Denied);
+        let was_dropped = was_denied && !self.cause.is_optional();
+        self.under_way += usize::from(was_dropped);
         // Only once, or a few devices that are refused in a loop would fill the sample.
-        if is_first {
+        if before.is_none() || was_dropped {
             if self.returned.len() == SAMPLE {
                 self.returned.pop_front();
             }
-            self.returned.push_back((client, is_in));
+            self.returned.push_back((client, false));
         }
-        for known in self.returned.iter_mut().chain(&mut self.last) {
-            if known.0 == client {
-                known.1 = is_in;
+        match stage {
+            ComebackStage::Accepted if was_denied => self.readmitted.push(client),
+            ComebackStage::Accepted => self.record_arrival(client),
+            _ => return,
+        }
+        if broker.is_none_or(|broker| !self.sources.contains(&broker)) {
+            while let Some(client) = self.readmitted.pop() {
+                self.denied = self.denied.saturating_sub(1);
+                self.record_arrival(client);
             }
+        }
+    }
+
+    fn record_arrival(&mut self, client: EntryNumber) {
+        self.under_way = self.under_way.saturating_sub(1);
+        self.arrived += 1;
+        for known in self.returned.iter_mut().chain(&mut self.last) {
+            known.1 |= known.0 == client;
         }
     }
 
@@ -186,8 +207,7 @@ impl MoveBrake {
     /// The pause, if it has lasted long enough to be shown.
     pub fn pause(&self) -> Option<BrakePause> {
         let since = self.paused?.since;
-        let is_shown = self.denied >= FIRST_CLIENTS || self.reviewed_at >= since + SHOWN_AFTER;
-        is_shown.then(|| BrakePause {
+        (self.reviewed_at >= since + SHOWN_AFTER).then(|| BrakePause {
             since,
             unserved: self.unserved(),
             returned: self.returned.len(),

@@ -18,6 +18,8 @@ enum Fate {
     Late(u32, u32),
     /// It is shown as waiting, and is then refused for its password.
     Expired(u32, u32),
+    /// It is denied, and gets in a second later at the broker with this name.
+    Retries(u32, &'static str),
     Away,
 }
 
@@ -71,14 +73,18 @@ impl Run {
         self.closed += 1;
         self.brake.record_close(client);
         let events = match fate {
-            Fate::In(after) => vec![(after, Accepted, true)],
-            Fate::Out(after) => vec![(after, Unserved, true)],
-            Fate::Late(shown, after) => vec![(shown, Unserved, true), (after, Accepted, false)],
-            Fate::Expired(shown, after) => vec![(shown, Unserved, true), (after, Denied, false)],
+            Fate::In(after) => vec![(after, Accepted)],
+            Fate::Out(after) => vec![(after, Unserved)],
+            Fate::Late(shown, after) => vec![(shown, Unserved), (after, Accepted)],
+            Fate::Expired(shown, after) => vec![(shown, Unserved), (after, Denied)],
+            Fate::Retries(after, _) => vec![(after, Denied), (after + 10, Accepted)],
             Fate::Away => Vec::new(),
         };
-        for (after, stage, is_first) in events {
-            let outcome = MoveOutcome { job: 0, client, stage, is_first };
+        let broker = if let Fate::Retries(_, name) = fate { WillKey::of_id(name) } else { None };
+        let mut last = None;
+        for (after, stage) in events {
+            let outcome =
+                MoveOutcome { job: 0, client, stage, before: last.replace(stage), broker };
             self.due.entry(self.step + after).or_default().push(outcome);
         }
     }
@@ -137,11 +143,32 @@ fn denied_clients_pause_a_job_that_need_not_run() {
     for cause in [JobCause::Fallback, JobCause::Level] {
         let mut run = Run::of(cause);
         assert_eq!(run.until(2, |_| Fate::Expired(10, 11)), FIRST_CLIENTS);
-        assert!(run.brake.pause().is_some_and(|pause| pause.has_denials));
         assert_eq!(run.until(60, |_| Fate::Expired(10, 11)), FIRST_CLIENTS);
+        assert!(run.brake.pause().is_some_and(|pause| pause.has_denials));
         assert_eq!(run.until(120, |_| Fate::Expired(10, 11)), FIRST_CLIENTS + 1);
         assert!(run.until(160, |_| Fate::In(10)) > 1000, "the passwords are back");
     }
+}
+
+#[test]
+fn clients_that_renew_their_tokens_have_got_in_and_show_no_pause() {
+    for cause in [JobCause::Fallback, JobCause::Level, JobCause::CutOff] {
+        let mut run = Run::of(cause);
+        for second in 1..=20 {
+            run.until(second, |_| Fate::Retries(10, "new"));
+            assert_eq!(run.brake.pause(), None);
+        }
+        assert!(run.closed > 1000 && !run.brake.awaits_first_clients(), "{cause:?}");
+    }
+}
+
+#[test]
+fn denied_clients_that_are_back_where_they_were_pause_the_job_until_one_has_moved() {
+    let mut run = Run::of(JobCause::Level);
+    run.brake.sources.extend(WillKey::of_id("old"));
+    assert_eq!(run.until(60, |_| Fate::Retries(10, "old")), FIRST_CLIENTS);
+    assert!(run.brake.pause().is_some_and(|pause| pause.has_denials));
+    assert!(run.until(80, |client| Fate::Retries(10, ["old", "new"][client % 2])) > 1000);
 }
 
 #[test]

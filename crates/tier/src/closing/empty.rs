@@ -62,7 +62,11 @@ impl Returns {
     }
 
     pub(super) fn record_return(&mut self, outcome: MoveOutcome) {
-        self.away = self.away.saturating_sub(outcome.is_first.into());
+        if outcome.stage == ComebackStage::Accepted {
+            let was_denied = outcome.before == Some(ComebackStage::Denied);
+            self.away = self.away.saturating_sub(1);
+            self.denied = self.denied.saturating_sub(was_denied.into());
+        }
         self.denied += usize::from(outcome.stage == ComebackStage::Denied);
     }
 
@@ -71,12 +75,12 @@ impl Returns {
         now > self.closed_at + MOVE_TIME
     }
 
-    /// The clients whose next login a broker has denied.
+    /// The clients whose last login a broker has denied.
     pub const fn denied(&self) -> usize {
         self.denied
     }
 
-    /// The clients that are not back, while they can still be expected.
+    /// The clients that have not got in again, while they can still be expected.
     pub fn returning(&self, now: Instant) -> usize {
         if now < self.closed_at + RETURN_TIME { self.away } else { 0 }
     }

@@ -8,8 +8,9 @@ use super::empty::Returns;
 use super::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
 use super::rate::{JobReport, PeerJobs};
 use super::schedule::CloseSchedule;
+use crate::wills::WillKey;
 use crate::wills::table::{MOVE_TIME, MoveOutcome};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 /// Call [`JobTable::review`] and [`JobTable::close_due`] this often while there are jobs.
@@ -228,6 +229,11 @@ impl<C, R> JobTable<C, R> {
             job = Job { allowance, since, closed, closed_at, stepped_at, credit, ..job };
         }
         self.jobs.insert(key, job);
+    }
+
+    /// Tells the brake of a job from which brokers its clients come.
+    pub fn set_sources(&mut self, tag: u32, sources: BTreeSet<WillKey>) {
+        self.brakes.entry(tag).and_modify(|brake| brake.sources = sources);
     }
 
     /// Removes a job.

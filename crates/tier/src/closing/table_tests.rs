@@ -207,7 +207,8 @@ fn a_paused_job_leaves_the_rate_to_others_and_still_tries_a_client_after_a_minut
                     job: key.tag(),
                     client,
                     stage: crate::wills::ComebackStage::Unserved,
-                    is_first: true,
+                    before: None,
+                    broker: None,
                 };
                 member.table.record_return(outcome);
             }
@@ -231,12 +232,28 @@ fn empty_goes_on_and_counts_its_denied_clients() {
         closed += member.step(STEP);
         let client = crate::wills::table::EntryNumber::for_test(number);
         let stage = if number < 15 { Denied } else { Accepted };
-        member.table.record_return(MoveOutcome { job: key.tag(), client, stage, is_first: true });
+        member.table.record_return(MoveOutcome {
+            job: key.tag(),
+            client,
+            stage,
+            before: None,
+            broker: None,
+        });
+        if number < 4 {
+            let renewed = MoveOutcome {
+                job: key.tag(),
+                client,
+                stage: Accepted,
+                before: Some(Denied),
+                broker: None,
+            };
+            member.table.record_return(renewed);
+        }
     }
     assert_eq!(closed + member.run(2), 30);
     assert!(member.table.get(&key).is_none());
     let returns = *member.table.returns(&key).unwrap();
-    assert_eq!((returns.denied(), returns.returning(member.now)), (15, 10));
+    assert_eq!((returns.denied(), returns.returning(member.now)), (11, 21));
     assert_eq!(returns.returning(member.now + Duration::from_secs(5)), 0);
 }
 

@@ -102,6 +102,9 @@ pub struct ClientKeys {
     /// If it is unknown on either side, it is taken to be the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<Tenant>,
+    /// The pool and the broker that have accepted the client, for the job that has moved it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub broker: Option<WillKey>,
 }
 
 impl ClientKeys {

@@ -44,7 +44,7 @@ impl EntryNumber {
     }
 }
 
-/// A client has come back that a braked job has closed. Each client has at most two: that it is unserved, and a final one.
+/// A client has come back that a braked job has closed. Each stage is reported once at most, and being accepted is the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MoveOutcome {
     /// The tag of the job.
@@ -53,8 +53,10 @@ pub struct MoveOutcome {
     pub client: EntryNumber,
     /// Accepted, unserved or denied.
     pub stage: ComebackStage,
-    /// It had no outcome before.
-    pub is_first: bool,
+    /// The client's previous outcome.
+    pub before: Option<ComebackStage>,
+    /// See [`ClientKeys::broker`]. Releases before 0.5 do not report it.
+    pub broker: Option<WillKey>,
 }
 
 /// What became of a held will.
@@ -145,7 +147,7 @@ enum EntryKind {
     /// The job with this tag has closed the client.
     Moved {
         job: u32,
-        has_returned: bool,
+        outcome: Option<ComebackStage>,
     },
     Predecessor,
 }
@@ -236,7 +238,7 @@ impl WillTable {
         now: Instant,
     ) -> EntryNumber {
         let keys = ClientKeys { id: Some(id), ..ClientKeys::default() };
-        let kind = EntryKind::Moved { job, has_returned: false };
+        let kind = EntryKind::Moved { job, outcome: None };
         let number =
             self.insert(Entry { keys, connected_at: Some(connected_at), closed_at: None, kind });
         self.expiries.insert((now + MOVE_TIME, number));
@@ -371,7 +373,7 @@ impl WillTable {
         effects.recognition.is_known |= keys.is_same_client(&comeback.keys);
         match kind {
             EntryKind::Predecessor => effects.concerns_predecessor = true,
-            EntryKind::Moved { .. } => self.apply_to_move(number, stage),
+            EntryKind::Moved { .. } => self.apply_to_move(number, comeback),
             _ if matches!(stage, ComebackStage::Unserved | ComebackStage::Denied) => {}
             EntryKind::Session { .. } if stage == ComebackStage::Accepted => {
                 drop(self.remove(number));
@@ -410,18 +412,23 @@ impl WillTable {
         }
     }
 
-    fn apply_to_move(&mut self, client: EntryNumber, stage: ComebackStage) {
-        let Some(Entry { kind: EntryKind::Moved { job, has_returned }, .. }) =
+    fn apply_to_move(&mut self, client: EntryNumber, comeback: &Comeback) {
+        let Some(Entry { kind: EntryKind::Moved { job, outcome }, .. }) =
             self.entries.get_mut(&client)
         else {
             return;
         };
-        let is_final = matches!(stage, ComebackStage::Accepted | ComebackStage::Denied);
-        if is_final || stage == ComebackStage::Unserved && !*has_returned {
-            self.moves.push(MoveOutcome { job: *job, client, stage, is_first: !*has_returned });
-            *has_returned = true;
+        let Comeback { keys: ClientKeys { broker, .. }, stage } = *comeback;
+        let is_news = match stage {
+            ComebackStage::Accepted | ComebackStage::Denied => *outcome != Some(stage),
+            ComebackStage::Unserved => outcome.is_none(),
+            ComebackStage::Connecting | ComebackStage::NotAccepted => false,
+        };
+        if is_news {
+            let before = outcome.replace(stage);
+            self.moves.push(MoveOutcome { job: *job, client, stage, before, broker });
         }
-        if is_final {
+        if stage == ComebackStage::Accepted {
             self.remove(client);
         }
     }

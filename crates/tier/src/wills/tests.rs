@@ -18,7 +18,7 @@ fn keys(id: &str, password: &str, topic: &str) -> ClientKeys {
         id: WillKey::of_id(id),
         login: Some(WillKey::of([Some(id.as_bytes()), Some(password.as_bytes())])),
         topic: (!topic.is_empty()).then(|| WillKey::of_topic(topic.as_bytes())),
-        tenant: None,
+        ..ClientKeys::default()
     }
 }
 
@@ -373,21 +373,30 @@ fn in_any_order_of_events_each_hold_ends_one_way_and_is_counted_once() {
 }
 
 #[test]
-fn a_moved_client_is_reported_once_as_unserved_and_once_as_in_and_its_hold_goes_on_meanwhile() {
+fn a_moved_client_is_reported_once_for_each_stage_and_its_hold_goes_on_meanwhile() {
     let (began, id) = (crate::fixtures::start(), WillKey::of_id("device").unwrap());
     let later = began + SECOND;
     let keys = ClientKeys { id: Some(id), ..ClientKeys::default() };
     let mut table = WillTable::default();
     table.add_hold("pool", ClosedClient { keys, ..ClosedClient::default() }, None);
     let client = table.add_move(7, id, began, later);
-    let outcome = |stage, is_first| vec![table::MoveOutcome { job: 7, client, stage, is_first }];
+    let outcome =
+        |stage, before| vec![table::MoveOutcome { job: 7, client, stage, before, broker: None }];
     let accepted = Comeback { keys, stage: Accepted };
     for (comeback, at, expected, endings) in [
-        (Comeback::unserved(id), later, outcome(ComebackStage::Unserved, true), 0),
+        (Comeback::unserved(id), later, outcome(ComebackStage::Unserved, None), 0),
+        (Comeback::unserved(id), later, Vec::new(), 0),
+        (
+            Comeback::denied(id),
+            later,
+            outcome(ComebackStage::Denied, Some(ComebackStage::Unserved)),
+            0,
+        ),
+        (Comeback::denied(id), later, Vec::new(), 0),
         (Comeback::unserved(id), later, Vec::new(), 0),
         // A late report about the connection that was closed.
         (accepted, began, Vec::new(), 1),
-        (accepted, later, outcome(Accepted, false), 1),
+        (accepted, later, outcome(Accepted, Some(ComebackStage::Denied)), 1),
         (accepted, later, Vec::new(), 1),
     ] {
         assert_eq!(table.on_comeback(&comeback, at, true).ending.len(), endings, "{comeback:?}");

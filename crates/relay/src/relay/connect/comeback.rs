@@ -73,7 +73,8 @@ impl ComebackState {
         if is_known {
             details.set_known();
         }
-        let keys = details.comeback_keys(origin);
+        let mut keys = details.comeback_keys(origin);
+        keys.broker = details.broker_key(connection.origin());
         drop(details);
         if stage.is_none() {
             report_unserved(wills, origin, connection);
