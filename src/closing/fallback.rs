@@ -21,7 +21,7 @@ impl Closer {
                 continue;
             };
             fallback.set_ready(serves(&pools, &settings.pool));
-            if fallback.needs_trial_client() && !self.send_trial_client(&pools, pool.name()) {
+            if fallback.needs_trial_client() && !self.send_trial_client(&pools, pool) {
                 fallback.skip_trial();
             }
             if fallback.calls_back() && settings.rate > 0 {
@@ -32,10 +32,14 @@ impl Closer {
 
     /// Closes one client at the fallback, preferably one without a will. It is drawn by lot,
     /// because the oldest connections have the oldest passwords. `false`: there is none.
-    fn send_trial_client(&self, pools: &Pools, pool: &str) -> bool {
+    fn send_trial_client(&self, pools: &Pools, pool: &Pool) -> bool {
+        // The only client without a will may be the one that is denied.
+        let spares_wills = !pool.fallback().is_trial_denied();
+        let pool = pool.name();
         let (is_selected, mut best) = (has_passed(pools, pool), None);
         self.visit(|worker, connection| {
-            let rank = (connection.class().map_or(0, ClientClass::will_rank), fastrand::u32(..));
+            let class = connection.class().filter(|_| spares_wills);
+            let rank = (class.map_or(0, ClientClass::will_rank), fastrand::u32(..));
             if best.as_ref().is_none_or(|(least, _)| rank < *least) && is_selected(connection) {
                 best = Some((rank, SelectedConnection { worker, chosen: connection.choose() }));
             }

@@ -32,6 +32,8 @@ pub(super) struct Conduct {
     pub(super) limit: Option<(usize, Refusal)>,
     /// Percent of the devices, as at EMQX's licence (`emqx_license.erl`) or at the quota of a namespace (`emqx_mt_hookcb.erl`).
     pub(super) refuses_devices: Option<(u8, Refusal)>,
+    /// The one device whose password it lacks.
+    pub(super) denies_device: Option<usize>,
     /// Percent of the CONNECTs, by chance.
     pub(super) refuses_by_chance: Option<(u8, Refusal)>,
     /// Percent of the devices, whose logins it never answers.
@@ -200,7 +202,9 @@ async fn check(
         () = sleep_ms(conduct.refuses_after.unwrap_or_default()), if conduct.refuses_after.is_some() => false,
     };
     drop(checked);
-    if brokers.lock().devices[link.device].expires_at <= now_ms() {
+    if brokers.lock().devices[link.device].expires_at <= now_ms()
+        || conduct.denies_device == Some(link.device)
+    {
         sleep_ms(latency).await;
         return Answer::Refused(Refusal::Connack(BAD_PASSWORD));
     }

@@ -8,7 +8,7 @@ mod play;
 mod scenario;
 
 use super::devices::Device;
-use super::logins::Refusal;
+use super::logins::{Conduct, Refusal};
 use super::seeds::Seeds;
 use super::threads::{Ms, sleep_ms};
 use super::world::Setup;
@@ -86,6 +86,21 @@ fn the_fallback_starts_when_every_broker_fails_its_clients() {
             });
         }
     }
+}
+
+/// The first device has no will, so it is the first to try the pool.
+#[test]
+fn one_denied_client_does_not_keep_the_fleet_at_the_fallback() {
+    let pool_settings = "fallback_return = '3s'".to_owned();
+    Setup { has_fallback: true, pool_settings, ..Setup::new(1, 1, 1) }.run(async |world| {
+        world.kill_brokers(0..1);
+        let fleet = std::iter::once(Device::plain(0)).chain((1..=30).map(Device::with_will));
+        world.populate(fleet.map(|device| (device, None)), 1).await;
+        world.brokers.lock().desks.entry(0).or_default().conduct =
+            Conduct { during: 0..Ms::MAX, denies_device: Some(0), ..Conduct::default() };
+        world.revive_brokers();
+        assert!(world.wait_until(90_000, || world.brokers.lock().connections(0) == 30).await);
+    });
 }
 
 #[test]
