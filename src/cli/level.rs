@@ -15,10 +15,11 @@ use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tidegate_api::closing::JobView;
+use tidegate_api::closing::{ClosingView, JobView};
 use tidegate_api::orders::MemberCountView;
 use tidegate_api::views::PoolView;
-use tidegate_tier::closing::job::{JobCause, JobPhase};
+use tidegate_tier::closing::brake::FIRST_CLIENTS;
+use tidegate_tier::closing::job::JobCause;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::view::MemberState;
 
@@ -29,6 +30,9 @@ const POLLS_MAX: u32 = 40;
 
 /// 15 s. Clients that reconnect at all do so within this time.
 const FIRST_CLIENTS_POLLS_MAX: u32 = 60;
+
+/// 10 s, for a denied client to get a new token and try again.
+const RETRY_POLLS_MAX: u32 = 40;
 
 /// Which pool, and how fast.
 #[derive(Debug, Args)]
@@ -66,6 +70,7 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
     }
     let pools = selected_pools(&client, args)?;
     let (mut responses, mut lines, mut members) = (Vec::new(), String::new(), Vec::new());
+    let mut started = BTreeSet::new();
     if args.rules {
         let options = if args.dry_run { &["rules", "dry_run"][..] } else { &["rules"] };
         for pool in &pools {
@@ -74,16 +79,17 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
             if args.dry_run {
                 lines += &reassigned_line(&response.view()?);
             } else {
+                started.insert(name.clone());
                 lines.extend(["pool ", name, ": ", &kick_lines(&response.view()?)]);
                 members.extend(response.view()?.members);
             }
             responses.push(response.json);
         }
         report(&admin, &responses, &lines)?;
-        return conclude(&client, &members, args.dry_run);
+        conclude(&client, &members, args.dry_run)?;
+        return await_first_clients(&client, JobCause::Rules, &started);
     }
     let (count, mut obstacles) = (pools.len(), 0);
-    let mut started = BTreeSet::new();
     for mut sent in pools {
         let mut pool = sent.view()?;
         if let Some(rate) = args.rate {
@@ -110,7 +116,7 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
     }
     report(&admin, &responses, &lines)?;
     conclude(&client, &members, args.dry_run)?;
-    await_first_clients(&client, &started)?;
+    await_first_clients(&client, JobCause::Level, &started)?;
     // The policy of some pools never allows levelling.
     anyhow::ensure!(obstacles == 0 || obstacles < count, "no pool can be levelled now");
     Ok(())
@@ -174,37 +180,59 @@ fn await_returning_brokers(client: &Client, args: &LevelArgs) -> anyhow::Result<
 
 /// Each instance first closes a few clients. Fails if those do not get in again, because the run
 /// then pauses.
-fn await_first_clients(client: &Client, pools: &BTreeSet<String>) -> anyhow::Result<()> {
+fn await_first_clients(
+    client: &Client,
+    cause: JobCause,
+    pools: &BTreeSet<String>,
+) -> anyhow::Result<()> {
     if pools.is_empty() {
         return Ok(());
     }
-    for _ in 0..FIRST_CLIENTS_POLLS_MAX {
-        // The run has begun, so a query that fails only ends the wait.
-        let mut jobs = client.closing().map(|closing| closing.jobs).unwrap_or_default();
+    let mut failure = None;
+    let mut failing_polls = 0;
+    for poll in 0.. {
+        let ClosingView { mut jobs, members, .. } = client.closing().unwrap_or_default();
         jobs.retain(|job| {
-            job.cause == JobCause::Level.label()
-                && job.pool.as_ref().is_some_and(|pool| pools.contains(pool))
+            job.cause == cause.label() && job.pool.as_ref().is_some_and(|pool| pools.contains(pool))
         });
-        if let Some(JobView { pool: Some(pool), instance, why: Some(why), .. }) =
-            jobs.iter().find(|job| job.phase == JobPhase::Paused.label())
-        {
-            anyhow::bail!(
-                "rebalancing of pool {} is paused on {}: {}. It now only tries one more client every few minutes. \
-                 `tidegate why CLIENT` shows the cause; correct it, and run this command again",
-                plain(pool),
-                plain(instance),
-                plain(why)
+        // A query that fails in whole or in part does not show that a failure is over.
+        let has_gaps = members.is_empty()
+            || members.iter().any(|one| !one.answered && one.state == MemberState::Alive.label());
+        failure = failure_of(&jobs).or_else(|| failure.filter(|_| has_gaps));
+        failing_polls = if failure.is_some() { failing_polls + 1 } else { 0 };
+        if let Some(failure) = &failure {
+            anyhow::ensure!(
+                failing_polls <= RETRY_POLLS_MAX,
+                "{}. `tidegate why CLIENT` shows the cause; correct it and run this command again, or call the move off (docs/operations.md#automatic-pause)",
+                plain(&failure)
             );
-        }
-        if !jobs.iter().any(|job| job.awaits_first_clients) {
+        } else if !jobs.iter().any(|job| job.awaits_first_clients) {
             return Ok(());
+        } else if poll >= FIRST_CLIENTS_POLLS_MAX {
+            break;
         }
         std::thread::park_timeout(POLL_INTERVAL);
     }
     eprint_line(
-        "warning: the first clients are not back yet, or have changed their ids; the run goes on, and `tidegate status` shows it",
+        "warning: the first clients have not got in again yet, or have changed their ids; the run goes on, and `tidegate status` shows it",
     );
     Ok(())
+}
+
+/// A run with few clients has closed them all before it can pause, so its clients count as well.
+fn failure_of(jobs: &[JobView]) -> Option<String> {
+    if let Some(JobView { pool: Some(pool), instance, why: Some(why), .. }) =
+        jobs.iter().find(|job| job.why.is_some())
+    {
+        return Some(format!(
+            "moving the clients of pool {pool} is paused on {instance}: {why}. It goes on by itself if they get in, and else tries one more client every few minutes"
+        ));
+    }
+    let closed: usize = jobs.iter().map(|job| job.closed).sum();
+    let first = jobs.iter().filter(|job| job.awaits_first_clients);
+    let unserved: usize = first.map(|job| job.unserved).sum();
+    (unserved >= closed.clamp(1, FIRST_CLIENTS))
+        .then(|| format!("{unserved} of {closed} closed clients were denied or got no broker"))
 }
 
 /// Fails if a member was not reached. A dry run announces that.
@@ -224,4 +252,28 @@ fn report(admin: &AdminArgs, responses: &[Value], lines: &str) -> anyhow::Result
     } else {
         lines.trim_end().to_owned()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_run_fails_if_three_of_its_clients_do_or_all() {
+        for (instances, fails) in [
+            (&[(0, 0)][..], false),
+            (&[(1, 1)], true),
+            (&[(2, 1)], false),
+            (&[(2, 2), (2, 0)], false),
+            (&[(2, 2), (2, 1)], true),
+        ] {
+            let jobs = instances.iter().map(|&(closed, unserved)| JobView {
+                closed,
+                unserved,
+                awaits_first_clients: true,
+                ..JobView::default()
+            });
+            assert_eq!(failure_of(&jobs.collect::<Vec<_>>()).is_some(), fails, "{instances:?}");
+        }
+    }
 }

@@ -76,7 +76,7 @@ impl Closer {
             );
             let advice = if pause.has_denials {
                 "the other clients stay connected; `tidegate why CLIENT` shows which broker denies the closed ones. When that is \
-                 corrected, the move goes on within 8 minutes, or at once with `tidegate level` if it is a rebalancing"
+                 corrected, the move goes on within 8 minutes, or at once with `tidegate level` (`--rules` for a move between pools)"
             } else {
                 "the other clients stay connected, and the move goes on when the closed ones get in; `tidegate why CLIENT` shows \
                  the cause, and `tidegate empty` moves clients regardless"

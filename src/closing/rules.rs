@@ -1,14 +1,15 @@
 //! `tidegate level --rules`: closes the clients that belong to another pool by now, so that they reconnect to it.
 
-use super::closer::{CloseJob, Closer, until_finished};
+use super::closer::{CloseJob, Closer};
 use super::selection::Selection;
 use crate::running::listeners::ActiveListener;
 use crate::running::pool_set::Pools;
 use std::collections::HashMap;
+use std::sync::Arc;
 use tidegate_relay::listener::Settings;
 use tidegate_relay::relay::{ConnectionView, LEGACY_RULE};
 use tidegate_tier::closing::admission::AdmissionRule;
-use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
+use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::rules::Rule;
 use tidegate_wire::server_names::ServerNames;
 
@@ -44,12 +45,27 @@ impl Closer {
         if is_dry_run {
             return connections.len();
         }
+        let key = JobKey::of_pool(JobCause::Rules, pool);
+        // The operator may have corrected what has paused the last run.
+        self.table.lock().forget(&key);
+        // After a rollback, the clients are where they belong, and the pause would never end.
+        let active = Arc::clone(&self.listeners);
+        let until = move |progress: &JobProgress| {
+            let is_rerouted =
+                active.load().iter().any(|ActiveListener { settings: new, .. }| {
+                    listeners.get(&new.name).is_some_and(|(old, _)| {
+                        old.pool != new.pool || old.rules != new.rules || old.routes != new.routes
+                    })
+                });
+            JobPhase::closing_while(!(progress.is_finished || progress.is_paused && is_rerouted))
+                .into()
+        };
         self.submit(CloseJob {
-            key: JobKey::of_pool(JobCause::Rules, pool),
+            key,
             selection: Selection::Once(connections),
-            pace: JobPace::Rate(self.level_rate(pool, rate)),
+            pace: JobPace::Braked(self.level_rate(pool, rate)),
             admission: AdmissionRule::of_command(rate),
-            until: until_finished(),
+            until: Box::new(until),
         })
     }
 }

@@ -462,3 +462,56 @@ async fn admission_slows_a_job_and_a_rate_above_it_wins_with_a_warning() {
         }
     }
 }
+
+/// Runs `level --rules` towards a broker that denies everyone. Returns the command's error.
+async fn migrate_without_passwords(
+    fleet: &mut Fleet,
+    count: usize,
+) -> (Tier, [FakeBroker; 2], String) {
+    let start = |script| FakeBroker::start("127.0.0.1:0".parse().unwrap(), script);
+    let brokers = [start(Script::Serve).await.unwrap(), start(Script::Connack(5)).await.unwrap()];
+    let [old, new] = brokers.each_ref().map(FakeBroker::addr);
+    let mut tier = Tier::new(&format!("endpoints = [\"{old}\"]"));
+    tier.spawn(0, |text| {
+        *text = text.replacen("[[listeners]]", "[[listeners]]\npool = 'brokers'", 1)
+            + &format!("\n[pools.new]\nendpoints = [\"{new}\"]\n");
+    });
+    wait::until_async("it is ready", async || tier.output(0, &["status"]).await.status.success())
+        .await;
+    fleet.join(&tier.dialer(0), "c", count).await;
+    reroute(&tier, "'brokers'", "'new'").await;
+    let address = tier.admin(0).to_string();
+    let output = tokio::task::spawn_blocking(move || {
+        Command::new(BINARY).args(["level", "--rules", "--admin", &address]).output()
+    })
+    .await
+    .unwrap()
+    .unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    (tier, brokers, String::from_utf8(output.stderr).unwrap())
+}
+
+async fn reroute(tier: &Tier, from: &str, to: &str) {
+    let file = tier.folder().path().join("lb-0.toml");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(from, to)).unwrap();
+    post(tier, "reload").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "depends on real time"]
+async fn a_migration_pauses_for_denied_clients_and_ends_with_its_rollback() {
+    let mut fleet = Fleet { comes_back: true, ..Fleet::default() };
+    let (tier, _brokers, error) = migrate_without_passwords(&mut fleet, 20).await;
+    assert!(error.contains("is paused"), "{error}");
+    reroute(&tier, "'new'", "'brokers'").await;
+    wait_for(&tier, "closing", 10 * SECOND, |view| view["jobs"] == json!([])).await;
+    assert_eq!(fleet.closed(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "depends on real time"]
+async fn a_migration_that_is_too_small_to_pause_still_fails_for_denied_clients() {
+    let mut fleet = Fleet { comes_back: true, ..Fleet::default() };
+    let (.., error) = migrate_without_passwords(&mut fleet, 3).await;
+    assert!(error.contains("3 of 3 closed clients were denied"), "{error}");
+}

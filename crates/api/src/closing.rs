@@ -27,6 +27,8 @@ pub struct JobView {
     pub why: Option<String>,
     /// It closes only a few clients until those have got in again.
     pub awaits_first_clients: bool,
+    /// In a job that can pause: how many of the last 64 clients that came back have failed.
+    pub unserved: usize,
     /// The most connections that it closes per second, over the tier.
     pub rate: u32,
     /// Connections that this instance has yet to close.

@@ -292,6 +292,7 @@ impl AdminBackend for FakeBackend {
 
     fn closing(&self) -> ClosingView {
         let job = JobView {
+            unserved: 0,
             awaits_first_clients: false,
             why: None,
             instance: "lb-1".into(),

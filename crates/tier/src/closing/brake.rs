@@ -220,12 +220,18 @@ impl MoveBrake {
         self.under_way_max == FIRST_CLIENTS && (self.arrived < FIRST_CLIENTS || self.denied > 0)
     }
 
+    /// Whether a job with so few clients that all were among the first still waits for their logins.
+    pub(super) fn awaits_verdict(&self, closed_at: Instant) -> bool {
+        let is_recent = self.reviewed_at < closed_at + self.cause.patience();
+        self.awaits_first_clients() && self.under_way > 0 && is_recent
+    }
+
     fn is_going_well(&self) -> bool {
         self.unserved() < FIRST_CLIENTS
             || is_most(self.returned.len() - self.unserved(), self.returned.len())
     }
 
-    fn unserved(&self) -> usize {
+    pub(super) fn unserved(&self) -> usize {
         self.returned.iter().filter(|(_, is_in)| !is_in).count()
     }
 }

@@ -140,7 +140,7 @@ fn expired_passwords_of_the_oldest_clients_do_not_stop_the_job() {
 
 #[test]
 fn denied_clients_pause_a_job_that_need_not_run() {
-    for cause in [JobCause::Fallback, JobCause::Level] {
+    for cause in [JobCause::Fallback, JobCause::Level, JobCause::Rules] {
         let mut run = Run::of(cause);
         assert_eq!(run.until(2, |_| Fate::Expired(10, 11)), FIRST_CLIENTS);
         assert_eq!(run.until(60, |_| Fate::Expired(10, 11)), FIRST_CLIENTS);
@@ -152,7 +152,7 @@ fn denied_clients_pause_a_job_that_need_not_run() {
 
 #[test]
 fn clients_that_renew_their_tokens_have_got_in_and_show_no_pause() {
-    for cause in [JobCause::Fallback, JobCause::Level, JobCause::CutOff] {
+    for cause in [JobCause::Fallback, JobCause::Level, JobCause::Rules, JobCause::CutOff] {
         let mut run = Run::of(cause);
         for second in 1..=20 {
             run.until(second, |_| Fate::Retries(10, "new"));

@@ -313,8 +313,14 @@ mod tests {
         let mut leveller = InstanceLeveller::new(&loads(98, &[0, 0]), cache_time, start);
         let mut review = |loads, after| {
             let now = start + after;
-            let progress =
-                JobProgress { now, left: 0, closed: 0, held_elsewhere: 0, is_finished: false };
+            let progress = JobProgress {
+                now,
+                left: 0,
+                closed: 0,
+                held_elsewhere: 0,
+                is_paused: false,
+                is_finished: false,
+            };
             let phase = leveller.review(&loads, &progress).phase;
             (phase, leveller.take_batch(), leveller.stop())
         };

@@ -63,7 +63,7 @@ impl JobCause {
     /// Whether the job need not run, because its clients are served where they are. A client that
     /// is denied afterwards has then lost its connection through the job.
     pub const fn is_optional(self) -> bool {
-        matches!(self, Self::Fallback | Self::Level)
+        matches!(self, Self::Fallback | Self::Level | Self::Rules)
     }
 
     /// The pace of a job that no operator has started. A brake would protect nobody at a broker that is about to close its clients anyway.
@@ -190,6 +190,8 @@ pub struct JobProgress {
     pub held_elsewhere: i64,
     /// No member has any connection left for it.
     pub is_finished: bool,
+    /// The job is shown as paused.
+    pub is_paused: bool,
 }
 
 /// What that rule has decided.

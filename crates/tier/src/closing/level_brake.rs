@@ -198,6 +198,7 @@ mod tests {
                 left,
                 closed: 0,
                 held_elsewhere: self.held_elsewhere,
+                is_paused: false,
                 is_finished: left == 0,
             };
             self.brake.review(state, &progress).phase

@@ -249,8 +249,15 @@ impl<C, R> JobTable<C, R> {
 
     /// Whether this job closes only a few clients until those have got in.
     pub fn awaits_first_clients(&self, key: &JobKey) -> bool {
-        self.get(key).is_some_and(Job::is_closing)
-            && self.brakes.get(&key.tag()).is_some_and(MoveBrake::awaits_first_clients)
+        self.get(key).zip(self.brakes.get(&key.tag())).is_some_and(|(job, brake)| {
+            job.is_closing() && brake.awaits_first_clients()
+                || job.closed_at.is_some_and(|at| brake.awaits_verdict(at))
+        })
+    }
+
+    /// How many of the latest clients of a braked job have come back and failed.
+    pub fn unserved(&self, key: &JobKey) -> usize {
+        self.brakes.get(&key.tag()).map_or(0, MoveBrake::unserved)
     }
 
     /// What has become of the clients of an `empty`. This outlives the job.
@@ -287,6 +294,7 @@ impl<C, R> JobTable<C, R> {
                 left,
                 closed: job.closed,
                 held_elsewhere: peers.held(key.tag()),
+                is_paused: job.pause.is_some(),
                 is_finished: left == 0 && !is_new && !peers.has(key.tag()),
             };
             let verdict = decide(&mut job.rule, &progress);
@@ -300,6 +308,13 @@ impl<C, R> JobTable<C, R> {
             if let Some(brake) = job.brake(key, &mut self.brakes) {
                 brake.review(now);
                 job.pause = brake.pause().filter(|_| job.is_closing());
+                // The command reads the result from the job. Levelling waits by its own rule.
+                if key.cause == JobCause::Rules
+                    && progress.is_finished
+                    && job.closed_at.is_some_and(|at| brake.awaits_verdict(at))
+                {
+                    job.phase = JobPhase::AwaitingClients;
+                }
             }
             job.phase != JobPhase::Ended
         });

@@ -166,6 +166,7 @@ impl Site {
             left: *left,
             closed: *closed,
             held_elsewhere: 0,
+            is_paused: false,
             is_finished: false,
         };
         if leveller.review(&loads, &progress).phase == JobPhase::Ended {
