@@ -56,7 +56,7 @@ impl Closer {
         self.submit(job) > 0
     }
 
-    /// Stops if the pool fails again.
+    /// Stops if the pool fails again, or `fallback_rate` becomes 0.
     fn bring_back(&self, pools: &Pools, pool: &Arc<Pool>, settings: &FallbackSettings) {
         let connections = self.select(JobCause::Fallback, has_passed(pools, pool.name()));
         if connections.is_empty() {
@@ -64,7 +64,11 @@ impl Closer {
         }
         let primary = Arc::clone(pool);
         let until = move |progress: &JobProgress| {
-            JobPhase::closing_while(!progress.is_finished && !primary.fallback().is_on()).into()
+            let is_wanted = primary.fallback().status().is_none_or(|(now, _)| now.rate > 0);
+            JobPhase::closing_while(
+                is_wanted && !progress.is_finished && !primary.fallback().is_on(),
+            )
+            .into()
         };
         let connections = self.submit(CloseJob {
             key: JobKey::of_pool(JobCause::Fallback, pool.name()),

@@ -101,6 +101,18 @@ fn levelling_closes_the_excess_once_and_leaves_the_brokers_level() {
 }
 
 #[test]
+fn a_drain_of_the_only_broker_with_room_ends_the_levelling() {
+    Setup::new(44, 2, 3).run(|world| async move {
+        populate(&world, Device::plain, &[300, 300], 2).await;
+        world.order(0, &format!("pools/{POOL}/level?rate=5")).await;
+        assert!(closed_within(&world, 10_000).await > 0);
+        world.order_for(2, "drain").await;
+        sleep_ms(1000).await;
+        assert_eq!(closed_within(&world, 60_000).await, 0);
+    });
+}
+
+#[test]
 fn members_that_get_the_request_to_level_later_plan_from_the_same_counts() {
     for seed in 0..4 {
         Setup { delay: 1..=200, ..Setup::new(seed, 3, 3) }.run(move |world| async move {

@@ -53,6 +53,9 @@ pub enum LevelStop {
     /// The clients that were sent to try this endpoint have not reached it.
     #[error("no client has reached {0}, which is half_open")]
     Untried(EndpointId),
+    /// Closed clients could only come back to where they were.
+    #[error("the brokers with room are drained or gone")]
+    NoReceiver,
     /// This many clients are missing.
     #[error("clients do not come back")]
     ClientsAway(u64),
@@ -147,7 +150,12 @@ impl LevelBrake {
         };
         let untried = self.plan.receivers.iter().find(is_untried);
         let obstacle = state.endpoints.iter().find_map(LevelEndpoint::obstacle);
+        let mut receivers =
+            state.endpoints.iter().filter(|one| self.plan.receivers.contains(&one.id));
+        let is_pointless = !self.plan.receivers.is_empty()
+            && receivers.all(|one| one.state == EndpointState::Draining);
         self.stop = Some(match (obstacle, untried) {
+            (None, None) if is_pointless => LevelStop::NoReceiver,
             (None, None) => return JobPhase::Closing,
             (None, Some(_)) if progress.now < self.began_at + TRIAL_TIME => return JobPhase::Trial,
             (None, Some(id)) => LevelStop::Untried(*id),
