@@ -88,7 +88,7 @@ fn connect(
         PickRequest { excluded: &[], source: client, route_key: None, allows_last_resort: false };
     let picked = pool.pick(Instant::now(), &request).expect("all are eligible");
     let (mut slot, _) = std::hint::black_box(picked);
-    slot.answered(Duration::from_millis(1), true, tidegate_runtime::clock::now());
+    slot.answered(Duration::from_millis(1), true, None, tidegate_runtime::clock::now());
     (slot, admitted.expect("all may come"))
 }
 

@@ -44,7 +44,7 @@ pub enum PoolEvent {
 }
 
 /// Distinguishes clients by the hash of their client id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientKey(u64);
 
 impl ClientKey {

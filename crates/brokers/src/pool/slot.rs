@@ -12,6 +12,7 @@ use tidegate_runtime::local_ports;
 use tidegate_tier::balance::{Pick, PickContext, Picker, SlotKey};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure, PoolEvent};
+use tidegate_tier::health::served::CredentialsKey;
 use tidegate_tier::joining::failover::Destination;
 
 /// Counts as pending until [`Slot::established`], and as a connection until dropped. There is one per connection, so it stores a key
@@ -73,11 +74,17 @@ impl Slot {
     }
 
     /// The broker has accepted the client or denied its login, after this time.
-    pub fn answered(&mut self, latency: Duration, is_accepted: bool, now: Instant) {
+    pub fn answered(
+        &mut self,
+        latency: Duration,
+        is_accepted: bool,
+        credentials: Option<CredentialsKey>,
+        now: Instant,
+    ) {
         let is_new = self.mark_established();
         let mut picker = self.pool.picker.lock();
         if is_accepted {
-            picker.record_session(self.key);
+            picker.record_session(self.key, credentials, now);
         }
         picker.record_latency(self.key, latency, now);
         let (endpoint, is_calm) = (picker.endpoint(self.key), picker.is_calm());
@@ -170,8 +177,8 @@ impl Slot {
     }
 
     /// The login has ended without a session: refused, denied, closed or given up.
-    pub fn record_failed_login(&self) {
-        self.pool.picker.lock().record_failed_login(self.key, now());
+    pub fn record_failed_login(&self, credentials: Option<CredentialsKey>, client: ClientKey) {
+        self.pool.picker.lock().record_failed_login(self.key, credentials, client);
     }
 
     /// The broker has refused the client promptly, so the retries of other clients pass it over.

@@ -24,6 +24,7 @@ use tidegate_runtime::clock::now;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::down::HostReading;
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::health::served::CredentialsKey;
 use tidegate_tier::wills::ComebackStage;
 use tidegate_wire::mqtt::{Connect, Framer};
 
@@ -148,6 +149,7 @@ impl SocketlessConnection {
                 has_fallback: index + 1 < pools.len(),
                 join_timeout: Settings::default().join_timeout,
                 peer: self.connection.peer,
+                credentials: CredentialsKey::of(connect.username, connect.password),
                 route_key: route_key.as_deref(),
                 is_mqtt: true,
                 started: tokio::time::Instant::now(),

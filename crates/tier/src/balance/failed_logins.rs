@@ -8,6 +8,13 @@
 //! a session usually takes in this pool. With a fixed threshold, a few bad devices kept an empty
 //! broker from filling. The limit also holds if all brokers have it: otherwise wrong passwords
 //! would mark the healthy brokers, and the faulty one would get every client again.
+//!
+//! The limit is a cheap guess. To name the broker in a problem takes more: see [`LoginEvidence`].
+
+use crate::event::ClientKey;
+use crate::health::served::CredentialsKey;
+use std::collections::BTreeSet;
+use std::time::Instant;
 
 /// The limit begins after this many times the usual logins of a session. With fewer, wrong
 /// passwords reach it by chance, and slow the filling of an empty broker.
@@ -22,23 +29,23 @@ const THRESHOLDS_MAX: f64 = 4.0;
 /// A problem names a broker that would have accepted so many clients, if it were like the others.
 const MISSED_SESSIONS_MIN: f64 = 5.0;
 
-#[derive(Clone, Copy, Debug, Default)]
-struct LoginCounts {
-    accepted: u64,
-    failed: u64,
-}
+/// One or two clients may be denied for their ids or certificates, with a password that others share.
+const WRONGED_MIN: usize = 3;
+
+/// So many failed logins of a broker are remembered.
+const UNPROVEN_MAX: usize = 64;
 
 /// The logins of one pool at one instance.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PoolLogins {
     /// A running mean of the logins that a broker needs for one session.
     usual: f64,
-    total: LoginCounts,
+    failed: u64,
 }
 
 impl Default for PoolLogins {
     fn default() -> Self {
-        Self { usual: 1.0, total: LoginCounts::default() }
+        Self { usual: 1.0, failed: 0 }
     }
 }
 
@@ -46,48 +53,84 @@ impl Default for PoolLogins {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FailedLogins {
     in_row: u32,
-    limit: Option<LimitStart>,
-}
-
-/// The counts at the moment at which a broker's limit began.
-#[derive(Clone, Copy, Debug)]
-struct LimitStart {
-    in_row: u32,
-    pool: LoginCounts,
+    is_limited: bool,
 }
 
 impl FailedLogins {
     /// Whether the broker gets only its even turn.
-    pub(super) const fn is_limited(&self) -> bool {
-        self.limit.is_some()
+    pub(super) const fn is_limited(self) -> bool {
+        self.is_limited
     }
 
     pub(super) fn record_failure(&mut self, pool: &mut PoolLogins) {
-        pool.total.failed += 1;
+        pool.failed += 1;
         self.in_row = self.in_row.saturating_add(1);
-        let start = self.limit.unwrap_or(LimitStart { in_row: self.in_row, pool: pool.total });
         let threshold = (THRESHOLD_FACTOR * pool.usual).round();
-        self.limit = (f64::from(self.in_row) >= threshold).then_some(start);
+        self.is_limited = f64::from(self.in_row) >= threshold;
     }
 
     pub(super) fn record_session(&mut self, pool: &mut PoolLogins) {
-        pool.total.accepted += 1;
         let needed_max = THRESHOLDS_MAX * THRESHOLD_FACTOR * pool.usual;
         let needed = (f64::from(self.in_row) + 1.0).min(needed_max);
         pool.usual += (needed - pool.usual) * SMOOTHING;
         *self = Self::default();
     }
+}
 
-    /// Whether the fault is this broker's, because the others have accepted clients meanwhile. A
-    /// device with a wrong password fails as often at those, and so gets no broker named.
-    pub(super) fn is_own_fault(&self, pool: &PoolLogins) -> bool {
-        let Some(start) = self.limit else {
-            return false;
-        };
-        let own = f64::from(self.in_row - start.in_row);
-        let accepted = (pool.total.accepted - start.pool.accepted) as f64;
-        let of_others = accepted + (pool.total.failed - start.pool.failed) as f64 - own;
-        accepted >= MISSED_SESSIONS_MIN && own * accepted / of_others >= MISSED_SESSIONS_MIN
+/// Shows that the failed logins at a limited broker are its own fault: fuller brokers accept the
+/// same credentials afterwards. Counts alone would blame it for wrong passwords and expired tokens.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LoginEvidence {
+    /// The pool's failures before the first one here.
+    failed_before: u64,
+    failed_here: u64,
+    accepted_elsewhere: u64,
+    unproven: Vec<(Option<CredentialsKey>, ClientKey)>,
+    wronged: BTreeSet<ClientKey>,
+    proven_at: Option<Instant>,
+}
+
+impl LoginEvidence {
+    pub(super) fn record_failure(
+        &mut self,
+        credentials: Option<CredentialsKey>,
+        client: ClientKey,
+        pool: &PoolLogins,
+    ) {
+        if self.failed_here == 0 {
+            *self = Self { failed_before: pool.failed - 1, ..Self::default() };
+        }
+        self.failed_here += 1;
+        // Places change slowly, so that a client in a storm still has its own when it tries again.
+        if self.unproven.len() == UNPROVEN_MAX
+            && self.failed_here.is_multiple_of(UNPROVEN_MAX as u64)
+        {
+            self.unproven.remove(0);
+        }
+        if self.unproven.len() < UNPROVEN_MAX && !self.unproven.contains(&(credentials, client)) {
+            self.unproven.push((credentials, client));
+        }
+    }
+
+    pub(super) fn record_session_elsewhere(
+        &mut self,
+        credentials: Option<CredentialsKey>,
+        now: Instant,
+    ) {
+        self.accepted_elsewhere += 1;
+        for (_, client) in self.unproven.extract_if(.., |(failed, _)| *failed == credentials) {
+            self.wronged.extend((self.wronged.len() < WRONGED_MIN).then_some(client));
+            self.proven_at = Some(now);
+        }
+    }
+
+    /// When the last failure turned out to be this broker's fault, if enough have.
+    pub(super) fn proven_at(&self, pool: &PoolLogins) -> Option<Instant> {
+        let accepted = self.accepted_elsewhere as f64;
+        let of_others = accepted + (pool.failed - self.failed_before - self.failed_here) as f64;
+        let missed = accepted.min(self.failed_here as f64 * accepted / of_others);
+        self.proven_at
+            .filter(|_| self.wronged.len() >= WRONGED_MIN && missed >= MISSED_SESSIONS_MIN)
     }
 }
 
@@ -130,6 +173,19 @@ mod tests {
     fn arrive(
         picker: &mut Picker,
         clients: usize,
+        is_accepted: impl FnMut(usize, usize) -> bool,
+    ) -> [usize; 3] {
+        arrive_with(picker, clients, |_| None, is_accepted)
+    }
+
+    fn password(number: usize) -> Option<CredentialsKey> {
+        CredentialsKey::of(None, Some(&number.to_le_bytes()))
+    }
+
+    fn arrive_with(
+        picker: &mut Picker,
+        clients: usize,
+        credentials: fn(usize) -> Option<CredentialsKey>,
         mut is_accepted: impl FnMut(usize, usize) -> bool,
     ) -> [usize; 3] {
         let mut sent = [0; 3];
@@ -138,10 +194,11 @@ mod tests {
             let broker = index_of(pick.endpoint);
             sent[broker] += 1;
             if is_accepted(client, broker) {
-                picker.record_session(pick.key);
+                picker.record_session(pick.key, credentials(client), start());
                 picker.established(pick.key, start());
             } else {
-                picker.record_failed_login(pick.key, start());
+                let id = ClientKey::of(&client.to_string()).unwrap();
+                picker.record_failed_login(pick.key, credentials(client), id);
                 picker.release(pick.key, true);
             }
         }
@@ -192,10 +249,26 @@ mod tests {
                     !named(&picker).is_empty()
                 })
                 .count();
-            assert!(
-                false_alarms <= 30,
-                "{false_alarms} of 3000 looks, with {good_percent} % good clients"
-            );
+            assert_eq!(false_alarms, 0, "with {good_percent} % good clients");
         }
+    }
+
+    #[test]
+    fn a_broker_is_named_only_for_passwords_that_work_elsewhere() {
+        let mut picker = picker_of(3, unpaced(), start());
+        arrive_with(&mut picker, 300, password, |_, broker| broker != 0);
+        assert_eq!(named(&picker), [0; 0], "each of them may have been wrong");
+        arrive_with(&mut picker, 300, |client| password(client / 2), |_, broker| broker != 0);
+        assert_eq!(named(&picker), [0]);
+    }
+
+    #[test]
+    fn a_new_broker_that_gets_all_good_clients_gets_no_other_one_named() {
+        let mut picker = picker_of(2, unpaced(), start());
+        arrive(&mut picker, 100, |_, _| true);
+        arrive(&mut picker, 60, |_, _| false);
+        picker.set_endpoints(&[listing(0), listing(1), listing(2)]);
+        assert_eq!(arrive(&mut picker, 45, |_, _| true), [0, 0, 45]);
+        assert_eq!(named(&picker), [0; 0]);
     }
 }

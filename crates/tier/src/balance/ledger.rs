@@ -1,6 +1,7 @@
 //! What the picker has counted on one endpoint, for health checks, failover and operators.
 
 use super::AnswerTimes;
+use super::failed_logins::LoginEvidence;
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
 use crate::joining::failover::Unreachable;
@@ -21,8 +22,7 @@ pub(super) struct Ledger {
     /// When an attempt last failed there, or was given up after a wait.
     pub(super) failed_at: Option<Instant>,
     pub(super) unreachable: Option<Unreachable>,
-    /// When a login last failed there.
-    pub(super) login_failed_at: Option<Instant>,
+    pub(super) login_evidence: LoginEvidence,
 }
 
 /// What the picker counted on one endpoint.
@@ -56,7 +56,7 @@ pub struct EndpointTraffic {
     pub answer_times: AnswerTimes,
     /// When a connection was last established.
     pub last_success: Option<Instant>,
-    /// When a login last failed there, if they all do while the other endpoints accept clients.
+    /// If all logins fail there: when another endpoint last accepted one of them.
     pub logins_failed_at: Option<Instant>,
 }
 

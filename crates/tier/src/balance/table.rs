@@ -1,13 +1,15 @@
 //! The picker's rows, one per endpoint: first the listed ones sorted by id, then vanished ones that still hold connections.
 
 use super::backlog::EndpointBacklog;
-use super::failed_logins::PoolLogins;
+use super::failed_logins::{LoginEvidence, PoolLogins};
 use super::join_pace::{self, JoinRate};
 use super::ledger::{EndpointTraffic, Ledger};
 use super::queue::{Ticket, Turn};
 use super::row::{INELIGIBLE, Row, SILENT, SlotKey};
 use super::{Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
+use crate::event::ClientKey;
+use crate::health::served::CredentialsKey;
 use crate::members::counts::{ConnectionCounts, EndpointList};
 use crate::storm::NEWEST_FIRST_AFTER;
 use std::time::Instant;
@@ -250,16 +252,42 @@ impl RowTable {
     }
 
     /// A login has ended without a session.
-    pub(super) fn record_failed_login(&mut self, key: SlotKey, now: Instant) {
-        self.ledger_mut(key).login_failed_at = Some(now);
+    pub(super) fn record_failed_login(
+        &mut self,
+        key: SlotKey,
+        credentials: Option<CredentialsKey>,
+        client: ClientKey,
+    ) {
         let row = &mut self.rows[self.row_of[key.0 as usize]];
         row.failed_logins.record_failure(&mut self.logins);
         row.follow_failed_logins();
         self.has_parts |= row.ration.applies();
+        let evidence = &mut self.ledgers[key.0 as usize].login_evidence;
+        if row.failed_logins.is_limited() {
+            evidence.record_failure(credentials, client, &self.logins);
+        } else {
+            *evidence = LoginEvidence::default();
+        }
     }
 
     /// A login has led to a session.
-    pub(super) fn record_session(&mut self, key: SlotKey) {
+    pub(super) fn record_session(
+        &mut self,
+        key: SlotKey,
+        credentials: Option<CredentialsKey>,
+        now: Instant,
+    ) {
+        let load = self.row_mut(key).load();
+        let rows = self.rows.iter().take_while(|_| self.has_parts);
+        for limited in rows.filter(|row| row.failed_logins.is_limited()) {
+            let evidence = &mut self.ledgers[limited.key.0 as usize].login_evidence;
+            // A broker that fills gets all good clients, and leaves the others only the bad ones.
+            if limited.load() < load {
+                evidence.record_session_elsewhere(credentials, now);
+            } else {
+                *evidence = LoginEvidence::default();
+            }
+        }
         let row = &mut self.rows[self.row_of[key.0 as usize]];
         let was_limited = row.failed_logins.is_limited();
         row.failed_logins.record_session(&mut self.logins);
@@ -483,8 +511,7 @@ impl RowTable {
                 failures_total: ledger.failures_total,
                 failures_in_row: row.failure_streak,
                 last_success: ledger.last_success,
-                logins_failed_at: (ledger.login_failed_at)
-                    .filter(|_| row.failed_logins.is_own_fault(&self.logins)),
+                logins_failed_at: ledger.login_evidence.proven_at(&self.logins),
                 answer_times: ledger.answer_times,
             }
         }));

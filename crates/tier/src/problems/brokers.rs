@@ -6,7 +6,7 @@
 use super::broker::{BrokerFault, TierBroker, grouped, take_faults};
 use super::clients::are_too_many_to_be_retired;
 use super::down::{self, RestOfPool};
-use super::facts::{BrokerCondition, ClientFailures, MemberFacts, PoolCondition};
+use super::facts::{BrokerCondition, ClientFailures, MemberFacts, NAMES_MAX, PoolCondition};
 use super::problem::{Problem, ProblemCause, Severity, is_young};
 use super::storm::{self, WAITING_MIN};
 use super::wording::{at_least, distinct, examples, sentence};
@@ -362,8 +362,11 @@ impl<'f> TierPool<'f> {
         // Where the brokers have never served a client, nothing shows that a login can succeed.
         let has_served = accepted_ago_ms != u64::MAX || self.has_connections();
         let good = refused.iter().filter(|(.., login)| login.was_served || !has_served);
+        // A client with an expired token is refused once. A list that is cut lacks the oldest refusals.
+        let has_lasted = clients.len() >= NAMES_MAX
+            || good.clone().any(|(.., login)| login.first_ago_ms >= REFUSING_MS);
         let good = distinct(good.map(|(.., login)| login.client.as_str()));
-        if accepted_ago_ms < REFUSING_MS || good.len() < REFUSED_CLIENTS_MIN {
+        if accepted_ago_ms < REFUSING_MS || good.len() < REFUSED_CLIENTS_MIN || !has_lasted {
             return None;
         }
         let code = refused.iter().map(|(.., login)| login.code).max()?;

@@ -319,3 +319,15 @@ fn nobody_is_advised_to_move_clients_while_the_other_brokers_wait_for_a_dead_one
     let advice = diagnose(&tier).remove(0).advice;
     assert!(advice.contains("may be waiting") && !advice.contains("empty"), "{advice}");
 }
+
+#[test]
+fn clients_that_were_refused_just_once_may_only_be_renewing_their_tokens() {
+    for (first_ago_ms, is_problem) in [(1000, false), (5000, true)] {
+        let mut tier = healthy();
+        brokers(&mut tier, &[0], |broker| {
+            refusing(broker, 9);
+            broker.refused.iter_mut().for_each(|login| login.first_ago_ms = first_ago_ms);
+        });
+        assert_eq!(!diagnose(&tier).is_empty(), is_problem);
+    }
+}

@@ -11,6 +11,7 @@ async fn a_burst_is_level_right_after_an_endpoint_was_slow_at_four_clients_a_sec
         slot.answered(
             Duration::from_millis(if slot.endpoint() == id(3) { 2000 } else { 5 }),
             true,
+            None,
             tidegate_runtime::clock::now(),
         );
         slots.push(slot);
@@ -20,7 +21,7 @@ async fn a_burst_is_level_right_after_an_endpoint_was_slow_at_four_clients_a_sec
     // The burst ends before the next evaluation is due.
     for _ in 0..300 {
         let mut slot = fixture.pick().unwrap();
-        slot.answered(Duration::from_millis(5), true, tidegate_runtime::clock::now());
+        slot.answered(Duration::from_millis(5), true, None, tidegate_runtime::clock::now());
         slots.push(slot);
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

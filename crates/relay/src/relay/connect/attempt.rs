@@ -13,7 +13,7 @@ use std::time::Duration;
 use tidegate_brokers::pool::{Slot, Transport};
 use tidegate_tier::balance::{SILENT_AFTER, WAIT_MAX};
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::event::ConnectFailure;
+use tidegate_tier::event::{ClientKey, ConnectFailure};
 use tidegate_tier::joining::attempts::Attempts;
 use tidegate_tier::joining::client::{ClientState, SearchStage};
 use tidegate_tier::joining::failover::AttemptEnd;
@@ -139,7 +139,7 @@ impl<D: Dialer> Attempt<'_, D> {
                 answer = self.joining.dialer.exchange(open.link) => {
                     let is_accepted = answer.as_ref().is_ok_and(BrokerAnswer::is_accepted);
                     if !is_accepted && open.state == RequestState::Sent {
-                        self.slot.record_failed_login();
+                        self.record_failed_login();
                     }
                     open.state = RequestState::Answered;
                     return Some(answer);
@@ -193,6 +193,13 @@ impl<D: Dialer> Attempt<'_, D> {
         }
     }
 
+    fn record_failed_login(&self) {
+        let by_address = || ClientKey::of(&self.joining.peer.ip().to_string());
+        let client =
+            self.joining.client_key().or_else(by_address).expect("an address is not empty");
+        self.slot.record_failed_login(self.joining.credentials, client);
+    }
+
     fn has_alternative(&self, limits: &SearchLimits<D::Link>) -> bool {
         let stalled_after = self.joining.settings.answer_time() / 2;
         self.slot.has_alternative(limits.attempts.excluded(), stalled_after)
@@ -239,7 +246,7 @@ impl<'a, D: Dialer> OpenRequest<'a, D> {
             self.link.cancel_will();
         }
         self.link.close_sending();
-        self.attempt.slot.record_failed_login();
+        self.attempt.record_failed_login();
         self.state = RequestState::Ended;
     }
 }

@@ -68,6 +68,7 @@ pub(crate) async fn join(
         has_fallback: context.fallback.is_some(),
         join_timeout: context.settings.join_timeout,
         peer,
+        credentials: connect_info.and_then(ConnectInfo::credentials),
         route_key: connect_info.and_then(|connect_info| connect_info.route_key.as_deref()),
         is_mqtt: connect_info.is_some(),
         started,
@@ -84,7 +85,7 @@ pub(crate) async fn join(
     if let Some(lease) = lease {
         slot.keep(lease);
     }
-    handle_answer(FoundBroker { slot, endpoint, link: stream, answer }, &dialer, guard, started)
+    handle_answer(FoundBroker { slot, endpoint, link: stream, answer }, &joining, guard)
 }
 
 /// Reads what the client sends after its CONNECT into `leftover`, where it stays if this is cancelled.
@@ -141,10 +142,10 @@ fn conclude(
 
 fn handle_answer(
     mut found: JoinedBroker,
-    dialer: &SocketDialer<'_>,
+    joining: &Joining<'_, SocketDialer<'_>>,
     guard: &mut ConnectionGuard,
-    started: Instant,
 ) -> Result<JoinedBroker, JoinRefusal> {
+    let Joining { dialer, credentials, started, .. } = *joining;
     let took = started.elapsed();
     guard.record_answer(&found.slot, found.endpoint, took);
     let connect_info = dialer.connect_info;
@@ -157,7 +158,6 @@ fn handle_answer(
         let patched = mqtt::add_client_id(&found.answer.reply, &connect_info.bytes);
         found.answer.reply = patched.unwrap_or(found.answer.reply);
     }
-    let credentials = connect_info.and_then(ConnectInfo::credentials);
     match found.answer.verdict {
         BrokerVerdict::Accepted => {
             guard.connection.details().connack = None;

@@ -13,6 +13,7 @@ use std::task::Poll;
 use std::time::Duration;
 use tidegate_brokers::pool::{Pool, Settings as PoolSettings};
 use tidegate_tier::event::ClientKey;
+use tidegate_tier::health::served::CredentialsKey;
 use tidegate_tier::joining::client::{ClientState, SearchStage};
 use tidegate_tier::joining::logins::FAILED_AFTER;
 use tokio::time::Instant;
@@ -28,6 +29,7 @@ pub(crate) struct Joining<'a, D> {
     pub(crate) has_fallback: bool,
     pub(crate) join_timeout: Duration,
     pub(crate) peer: SocketAddr,
+    pub(crate) credentials: Option<CredentialsKey>,
     /// What affinity hashes.
     pub(crate) route_key: Option<&'a [u8]>,
     /// `false` on a `tcp` listener.

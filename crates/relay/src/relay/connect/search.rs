@@ -241,7 +241,12 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         let (mut slot, _) = self.current.take().expect("no other function takes it meanwhile");
         let (end, failure) = match outcome {
             Ok(Answered { link, answer, at, latency }) => {
-                slot.answered(latency, answer.is_accepted(), at.into_std());
+                slot.answered(
+                    latency,
+                    answer.is_accepted(),
+                    self.joining.credentials,
+                    at.into_std(),
+                );
                 match answer.verdict {
                     BrokerVerdict::LoginDenied(code) => self.refusals.code = Some(code),
                     _ if latency <= PROMPT => self.suspects.drain(..).for_each(Suspicion::confirm),

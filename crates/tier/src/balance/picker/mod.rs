@@ -20,7 +20,8 @@ use super::{
     rendezvous,
 };
 use crate::endpoint::EndpointId;
-use crate::event::ConnectFailure;
+use crate::event::{ClientKey, ConnectFailure};
+use crate::health::served::CredentialsKey;
 use crate::joining::budget::RetryBudget;
 use crate::members::claims::Claim;
 use crate::members::counts::ConnectionCounts;
@@ -338,15 +339,25 @@ impl Picker {
     }
 
     /// A login has ended without a session, in whatever way. With affinity, that changes nothing.
-    pub fn record_failed_login(&mut self, key: SlotKey, now: Instant) {
+    pub fn record_failed_login(
+        &mut self,
+        key: SlotKey,
+        credentials: Option<CredentialsKey>,
+        client: ClientKey,
+    ) {
         if self.settings.affinity == Affinity::None && self.strategy != Strategy::SourceHash {
-            self.table.record_failed_login(key, now);
+            self.table.record_failed_login(key, credentials, client);
         }
     }
 
     /// The endpoint has accepted a login.
-    pub fn record_session(&mut self, key: SlotKey) {
-        self.table.record_session(key);
+    pub fn record_session(
+        &mut self,
+        key: SlotKey,
+        credentials: Option<CredentialsKey>,
+        now: Instant,
+    ) {
+        self.table.record_session(key, credentials, now);
     }
 
     /// The endpoint has refused a client promptly.
