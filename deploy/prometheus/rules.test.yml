@@ -32,7 +32,7 @@ tests:
               summary: "1 instance(s) ended without a goodbye"
               description: >-
                 The page shows which. The clients have moved to the other instances. Start the instance again; if it is gone for good, check
-                that the DNS name of the clients does not have its address, and restart the others in turn.
+                that the DNS name of the clients does not have its address, and run `tidegate reload --all`.
               page: http://a:9090/#instances
               manual: docs/troubleshooting.md#instances-and-configuration
     promql_expr_test:

@@ -374,7 +374,7 @@ groups:
           summary: "{{ $value }} instance(s) ended without a goodbye"
           description: >-
             The page shows which. The clients have moved to the other instances. Start the instance again; if it is gone for good, check that
-            the DNS name of the clients does not have its address, and restart the others in turn.
+            the DNS name of the clients does not have its address, and run `tidegate reload --all`.
           page: *instances
           manual: docs/troubleshooting.md#instances-and-configuration
 

@@ -136,6 +136,8 @@ fn reload_member(client: &Client, member: &MemberView, is_check: bool) -> Member
     };
     response.and_then(|response| MemberReload::of(member, response)).unwrap_or_else(|error| {
         let outcome = match error {
+            // The first reload may have dismissed it.
+            _ if member.state == MemberState::Lost => Outcome::NoAnswer,
             ClientError::Refused { status, .. } if status == StatusCode::BAD_GATEWAY => {
                 Outcome::NoAnswer
             }

@@ -182,20 +182,34 @@ async fn commands_only_warn_of_a_lost_member_that_dns_no_longer_lists() {
     let listed = String::from_utf8(tier.output(0, &["clients"]).await.stdout).unwrap();
     assert!(!listed.contains("lb-2"), "{listed}");
     let commands = immediate(&broker).into_iter().map(|line| line.replace("5s", "1m"));
-    for command in commands {
+    for command in commands.filter(|command| !command.starts_with("reload")) {
         check(&tier, &[command], 0).await;
     }
 
-    // Only an edit of the seeds removes the instance, and not any reload.
     assert_eq!(members_line(&tier, "lb-2").await[2], "missing");
-    let file = tier.folder().path().join("lb-0.toml");
-    let text = std::fs::read_to_string(&file).unwrap();
-    std::fs::write(&file, text.replace(&by_name, &format!("\"{}\"", tier.gossip(1)))).unwrap();
-    assert!(tier.output(0, &["reload"]).await.status.success());
+    check(&tier, &["reload --all".to_owned()], 0).await;
     wait_for_third(&tier, |member| member["removed"] == true && member["unreplaced"] == false)
         .await;
     let problems = tier.json(0, "/api/v1/problems").await.to_string();
     assert!(!problems.contains("instance_lost"), "{problems}");
+    let (_, metrics) = crate::rig::get(tier.admin(0), "/metrics").await;
+    assert!(metrics.contains("tidegate_cluster_members{state=\"lost\"} 0"), "{metrics}");
+}
+
+#[tokio::test]
+async fn a_reload_of_all_goes_on_past_the_instance_that_it_dismisses() {
+    let (_brokers, _, mut tier) = new_tier().await;
+    for index in 0..3 {
+        tier.spawn(index, |_| {});
+    }
+    wait_formed(&tier).await;
+    tier.kill(1);
+    wait_for_problem(&tier, "instance_lost", "error").await;
+    let file = tier.folder().path().join("lb-0.toml");
+    let text = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, text.replace(&tier.seeds(), &format!("\"{}\"", tier.gossip(2)))).unwrap();
+    let output = tier.output(0, &["reload", "--all"]).await;
+    assert!(String::from_utf8_lossy(&output.stdout).contains("lb-2: reloaded"), "{output:?}");
 }
 
 /// lb-1 listens on all addresses, so that it answers at a seed that it does not advertise, and sends from yet another address.

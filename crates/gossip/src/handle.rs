@@ -226,12 +226,7 @@ impl Cluster {
         let Settings { id: _, bind: _, advertise: _, keys_file: _, keys, seeds, interval } =
             settings;
         self.set_keys(keys)?;
-        let differs = |held: &mut Vec<Seed>| {
-            let differs = *held != *seeds;
-            held.clone_from(seeds);
-            differs
-        };
-        self.inner.seeds.send_if_modified(differs);
+        self.inner.seeds.send_replace(seeds.clone());
         self.inner.interval.send_if_modified(|held| {
             let before = std::mem::replace(held, *interval);
             before != *interval
@@ -400,6 +395,7 @@ impl Startup {
         };
         let seeds = Seeds {
             configured,
+            reloads: 0,
             resolver,
             addrs: seeds,
             origins,

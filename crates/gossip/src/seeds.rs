@@ -44,6 +44,8 @@ const ADDRS_MAX: usize = 256;
 
 pub(super) struct Seeds {
     pub(super) configured: watch::Receiver<Vec<Seed>>,
+    /// How often `configured` was sent, changed or not.
+    pub(super) reloads: u64,
     pub(super) resolver: SeedResolver,
     pub(super) addrs: watch::Sender<Arc<Vec<SocketAddr>>>,
     /// The same with their origins, after each round of look-ups.
@@ -77,18 +79,16 @@ impl Seeds {
         let mut configured = Vec::new();
         let mut answers: Vec<SeedAnswer> = Vec::new();
         let mut retry = RETRY;
-        let mut edition = 0;
         // The last error of each seed, so that it is logged once: a name that does not exist yet is looked up every second.
         let mut errors: Vec<String> = Vec::new();
         let mut logged = Arc::default();
         loop {
             let mut failed = false;
-            let current = self.configured.borrow_and_update().clone();
+            let current = self.configured.borrow().clone();
             if current != configured {
                 answers = vec![SeedAnswer::default(); current.len()];
                 errors = vec![String::new(); current.len()];
                 configured = current;
-                edition += 1;
                 if configured.is_empty() {
                     self.publish(Vec::new());
                 }
@@ -116,7 +116,8 @@ impl Seeds {
                 // Published after each seed, so that a dead name server behind one does not delay the others.
                 self.publish(origins_of(&answers).origins.into_keys().collect());
             }
-            self.origins.send_replace(SeedAddresses { edition, ..origins_of(&answers) });
+            self.origins
+                .send_replace(SeedAddresses { edition: self.reloads, ..origins_of(&answers) });
             self.log_changes(&mut logged);
             self.check_own_addr();
             let waited_from = Instant::now();
@@ -181,7 +182,10 @@ impl Seeds {
                 () = tokio::time::sleep_until(until) => return true,
                 changed = self.view.changed() => if changed.is_err() { return false },
                 Ok(()) = self.attendance.changed() => {}
-                Ok(()) = self.configured.changed() => return true,
+                Ok(()) = self.configured.changed() => {
+                    self.reloads += 1;
+                    return true;
+                }
             }
         }
     }
@@ -356,6 +360,7 @@ mod tests {
         let (addrs, answer) = watch::channel(Arc::default());
         let cancel = CancellationToken::new();
         let task = Seeds {
+            reloads: 0,
             configured: watch::channel(vec![host("tier.example")]).1,
             resolver,
             addrs,

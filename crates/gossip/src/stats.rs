@@ -79,7 +79,8 @@ fn members(
 ) -> fmt::Result {
     let count = |state| {
         let forgotten = attendance.forgotten(view).map(|_| MemberState::Lost);
-        let states = view.members.iter().map(|member| member.state).chain(forgotten);
+        let wanted = view.members.iter().filter(|one| !attendance.dismissed.contains(&one.id));
+        let states = wanted.map(|member| member.state).chain(forgotten);
         states.filter(|other| *other == state).count() as u64
     };
     families.gauge(

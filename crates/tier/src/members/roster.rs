@@ -42,7 +42,7 @@ pub struct SeedAddresses {
     pub origins: BTreeMap<SocketAddr, SeedOrigin>,
     /// When the last successful look-up began. `None`: there was none.
     pub looked_up_at: Option<Instant>,
-    /// Counts the changes of `cluster.seeds`, to tell an operator's edit from a change in DNS.
+    /// Counts the reloads. By a reload, an operator confirms that the seeds list all who are wanted.
     pub edition: u64,
 }
 
@@ -82,6 +82,8 @@ pub struct Attendance {
     /// The crashed instances that would otherwise go unreported: no seed stands for them, and they
     /// are in `removed` or the table of members has forgotten them.
     pub vacancies: Vec<Vacancy>,
+    /// Lost members that are no problem, because no seed listed them at a reload after their loss.
+    pub dismissed: BTreeSet<Arc<str>>,
     /// A verdict waits for a fresh look-up of the seeds.
     pub needs_lookup: bool,
 }
@@ -141,9 +143,12 @@ pub struct SeedRoster {
     looked_up_at: Option<Instant>,
     /// The members whose address DNS has listed at some time.
     named_by_dns: BTreeSet<Arc<str>>,
-    /// The lost members whose address an operator has taken out of the seeds since.
-    struck_off: BTreeMap<SocketAddr, Arc<str>>,
+    /// The same for any seed. A member that never was one may only be cut off, so commands wait for it.
+    once_listed: BTreeSet<Arc<str>>,
+    dismissed: BTreeSet<Arc<str>>,
     edition: u64,
+    /// The last edition whose unlisted instances were dismissed.
+    applied_edition: u64,
     vacancies: Vacancies,
 }
 
@@ -151,35 +156,26 @@ impl SeedRoster {
     /// Takes the result of a look-up, or new settings.
     pub fn set_seeds(&mut self, addresses: &SeedAddresses, now: Instant) {
         self.looked_up_at = addresses.looked_up_at;
-        let written = self.seeds.iter().filter(|(_, entry)| entry.origin == SeedOrigin::Written);
-        self.struck_off
-            .extend(written.filter_map(|(address, entry)| Some((*address, entry.holder.clone()?))));
-        // Without any address, a name that replaces them has not been resolved yet.
-        let is_unlisted = |address: &SocketAddr| {
-            !addresses.origins.is_empty() && !addresses.origins.contains_key(address)
-        };
-        self.struck_off.retain(|address, _| is_unlisted(address));
+        self.edition = addresses.edition;
         self.seeds.retain(|address, _| addresses.origins.contains_key(address));
         for (address, origin) in &addresses.origins {
             let entry = self.seeds.entry(*address).or_insert_with(|| SeedEntry::new(*origin, now));
             entry.origin = *origin;
         }
-        if std::mem::replace(&mut self.edition, addresses.edition) != addresses.edition {
-            self.dismiss_unlisted();
-        }
-        for name in self.struck_off.values() {
-            self.vacancies.dismiss(name);
-        }
     }
 
-    /// Seeds that an operator has just written say which of the crashed instances are still wanted.
-    fn dismiss_unlisted(&mut self) {
-        let unlisted: Vec<_> = self.unlisted_vacancies().cloned().collect();
-        for Vacancy { name, address, .. } in unlisted {
-            self.vacancies.dismiss(&name);
-            if self.named_by_dns.contains(&name) && !self.seeds.contains_key(&address) {
-                self.struck_off.insert(address, name);
-            }
+    /// After a reload, stops expecting the lost instances that no seed stands for.
+    fn dismiss_unlisted(&mut self, view: &ClusterView) {
+        let is_reloaded =
+            std::mem::replace(&mut self.applied_edition, self.edition) != self.edition;
+        let is_listed = |name: &str| self.seeds.values().any(|entry| entry.is_held_by(name));
+        let lost = instances(view).filter(|member| member.state == MemberState::Lost);
+        self.dismissed = lost
+            .map(|member| Arc::clone(&member.id))
+            .filter(|name| !is_listed(name) && (is_reloaded || self.dismissed.contains(name)))
+            .collect();
+        if is_reloaded {
+            self.vacancies.dismiss_unless(is_listed);
         }
     }
 
@@ -227,15 +223,17 @@ impl SeedRoster {
             if matches!(entry.origin, SeedOrigin::Dns(_)) {
                 self.named_by_dns.extend(entry.holder.clone());
             }
+            self.once_listed.extend(entry.holder.clone());
             let state = entry.state(view, now);
             attendance.needs_lookup |= now >= entry.missing_at() && !entry.is_listed_since_due();
             let name = entry.holder.clone();
             attendance.expected.push(ExpectedMember { address: *address, name, state });
         }
         self.named_by_dns.retain(|name| instances(view).any(|member| member.id == *name));
-        self.struck_off.retain(|_, name| {
-            instances(view).any(|member| member.id == *name && member.state == MemberState::Lost)
-        });
+        self.once_listed.retain(|name| instances(view).any(|member| member.id == *name));
+        self.vacancies.observe(&instances(view), now);
+        self.dismiss_unlisted(view);
+        attendance.dismissed.clone_from(&self.dismissed);
         for member in instances(view) {
             if self.is_removed(member, view) {
                 attendance.removed.push(Arc::clone(&member.id));
@@ -243,8 +241,6 @@ impl SeedRoster {
                 attendance.needs_lookup |= self.awaits_lookup(member, now);
             }
         }
-        self.vacancies.reinstate(|name| self.seeds.values().any(|entry| entry.is_held_by(name)));
-        self.vacancies.observe(&instances(view), view.own_generation, now);
         let unreported = self
             .unlisted_vacancies()
             .filter(|vacancy| attendance.is_removed(&vacancy.name) || is_forgotten(vacancy, view));
@@ -258,7 +254,10 @@ impl SeedRoster {
         }
         let is_replaced = view.counting().any(|other| other.addr == member.addr);
         let is_fresh = self.looked_up_at >= Some(member.since);
-        let is_struck_off = self.struck_off.values().any(|name| *name == member.id);
+        let is_struck_off = self.dismissed.contains(&member.id)
+            && self.once_listed.contains(&member.id)
+            // Without any address, a name that replaces them has not been resolved yet.
+&& !self.seeds.is_empty() && !self.seeds.contains_key(&member.addr);
         let has_left_dns = self.named_by_dns.contains(&member.id) && is_fresh;
         is_replaced || (is_struck_off || has_left_dns) && !self.is_listed(&member.id)
     }

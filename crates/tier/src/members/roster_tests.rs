@@ -12,6 +12,7 @@ fn address(last: u8) -> SocketAddr {
 struct Scene {
     roster: SeedRoster,
     view: ClusterView,
+    edition: u64,
     origin: Instant,
     now: Instant,
 }
@@ -19,7 +20,13 @@ struct Scene {
 impl Scene {
     fn new() -> Self {
         let now = start();
-        Self { roster: SeedRoster::default(), view: tier(Vec::new(), now), origin: now, now }
+        Self {
+            roster: SeedRoster::default(),
+            view: tier(Vec::new(), now),
+            edition: 0,
+            origin: now,
+            now,
+        }
     }
 
     fn with_written_seeds() -> Self {
@@ -31,8 +38,11 @@ impl Scene {
 
     fn look_up(&mut self, lasts: &[u8]) -> Attendance {
         let origins = lasts.iter().map(|last| (address(*last), SeedOrigin::Dns(self.now)));
-        let addresses =
-            SeedAddresses { origins: origins.collect(), looked_up_at: Some(self.now), edition: 0 };
+        let addresses = SeedAddresses {
+            origins: origins.collect(),
+            looked_up_at: Some(self.now),
+            edition: self.edition,
+        };
         self.roster.set_seeds(&addresses, self.now);
         self.review()
     }
@@ -148,10 +158,12 @@ fn a_member_is_removed_if_it_is_taken_out_of_the_seeds_after_its_loss_but_not_be
         scene.see(&[("b", Alive, 2)]);
         scene.see(&[("b", state, 2)]);
         let origins = [(address(1), SeedOrigin::Written)].into();
-        scene.roster.set_seeds(&SeedAddresses { origins, ..SeedAddresses::default() }, scene.now);
+        scene
+            .roster
+            .set_seeds(&SeedAddresses { origins, edition: 1, looked_up_at: None }, scene.now);
         scene.review();
         assert_eq!(scene.see(&[("b", Lost, 2)]).is_removed("b"), is_removed);
-        assert_eq!(scene.see(&[]).vacancies, []);
+        assert_eq!(scene.see(&[]).vacancies.is_empty(), is_removed);
     }
 }
 
@@ -229,33 +241,10 @@ fn the_crash_of_a_newcomer_leaves_a_vacancy() {
 }
 
 #[test]
-fn a_crash_shows_if_the_newcomer_turns_out_to_replace_another_instance() {
-    for (stopped_at, count) in [(1599, 1), (1600, 0)] {
-        let mut scene = with_a_newcomer();
-        scene.see(&[("b", Alive, 2), ("c", Lost, 3), ("new", Alive, 4)]);
-        scene.at(stopped_at);
-        assert_eq!(scene.see(&[("b", Gone, 2), ("new", Alive, 4)]).vacancies.len(), count);
-    }
-}
-
-#[test]
-fn a_short_partition_does_not_use_up_the_newcomer() {
+fn a_crash_just_after_a_scale_out_leaves_a_vacancy() {
     let mut scene = with_a_newcomer();
     scene.see(&[("b", Alive, 2), ("c", Lost, 3), ("new", Alive, 4)]);
-    scene.see(&[("b", Lost, 2), ("c", Lost, 3), ("new", Alive, 4)]);
-    assert_eq!(scene.see(&[("c", Alive, 3), ("new", Alive, 4)]).vacancies, []);
-}
-
-#[test]
-fn a_replacement_may_run_beside_its_predecessor_for_ten_minutes() {
-    for (overlap, c, count) in [(599, Alive, 0), (600, Alive, 1), (599, Lost, 1), (600, Lost, 2)] {
-        let mut scene = with_a_newcomer();
-        scene.at(1000 + overlap);
-        scene.see(&[("b", Lost, 2), ("c", c, 3), ("new", Alive, 4)]);
-        let mut left = vec![("c", c, 3), ("new", Alive, 4)];
-        left.retain(|(_, state, _)| *state == Alive);
-        assert_eq!(scene.see(&left).vacancies.len(), count, "{overlap} s, {c:?}");
-    }
+    assert_eq!(vacant(&scene.see(&[("b", Alive, 2), ("new", Alive, 4)])), ["c"]);
 }
 
 #[test]
@@ -271,29 +260,23 @@ fn the_successor_of_a_stopped_instance_hides_no_crash() {
 }
 
 #[test]
-fn a_young_instance_takes_itself_for_the_replacement_of_an_old_one() {
-    for (younger_by, uptime, c, count) in
-        [(3600, 60, Alive, 0), (3600, 60, Lost, 2), (3600, 600, Alive, 1), (5, 60, Alive, 1)]
-    {
-        let mut scene = Scene::new();
-        scene.view.own_generation = younger_by * 1_000_000_000;
-        scene.see(&[("b", Alive, 2), ("c", Alive, 3)]);
-        scene.at(uptime);
-        scene.see(&[("b", Lost, 2), ("c", c, 3)]);
-        let left = Vec::from_iter((c == Alive).then_some(("c", c, 3)));
-        assert_eq!(scene.see(&left).vacancies.len(), count, "{younger_by} s, {uptime} s, {c:?}");
+fn a_reload_dismisses_unlisted_instances_until_they_crash_again() {
+    for is_forgotten in [false, true] {
+        let mut scene = after_two_crashes();
+        if is_forgotten {
+            scene.see(&[("d", Alive, 4)]);
+        }
+        scene.edition += 1;
+        let reloaded = scene.look_up(&[1, 4]);
+        assert_eq!(reloaded.vacancies, []);
+        assert_eq!(reloaded.dismissed.len(), if is_forgotten { 0 } else { 2 });
+        scene.see(&[("b", Alive, 2)]);
+        scene.look_up(&[1, 2]);
+        scene.see(&[("b", Lost, 2)]);
+        let again = scene.look_up(&[1]);
+        assert_eq!(vacant(&again), ["b"]);
+        assert!(again.dismissed.is_empty());
     }
-}
-
-#[test]
-fn the_crash_of_the_last_instance_in_a_rolling_restart_leaves_a_vacancy() {
-    let mut scene = Scene::new();
-    scene.view.own_generation = 3600 * 1_000_000_000;
-    scene.see(&[("b", Alive, 2), ("c", Alive, 3)]);
-    scene.view.members[0].generation = scene.view.own_generation;
-    scene.view.members[1].state = Lost;
-    scene.at(60);
-    assert_eq!(vacant(&scene.see(&[("b", Alive, 2)])), ["c"]);
 }
 
 #[test]

@@ -122,7 +122,7 @@ fn losses(members: &[&MemberFacts]) -> [Option<Problem>; 2] {
             "has ended without a planned stop, and is not replaced",
             "have ended without a planned stop, and are not replaced",
         ),
-        advice: "find out why, and start it or a new instance; if the tier is to stay smaller, change cluster.seeds and reload, or restart the others in turn",
+        advice: "find out why, and start it or a new instance; if it is no longer needed, `tidegate reload --all` ends this warning",
     };
     [(lost, false), (removed, true)].map(|(wording, is_removed)| {
         let is_meant = |(name, for_s): &&(String, u64)| {
