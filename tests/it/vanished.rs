@@ -1,4 +1,4 @@
-//! `empty_vanished_after`: brokers that leave DNS, and answers that only look like it.
+//! Brokers that leave DNS, and answers that only look like it.
 
 use crate::cluster::Tier;
 use crate::rig;
@@ -67,4 +67,42 @@ async fn a_broker_that_leaves_dns_is_emptied_but_not_after_a_partial_answer() {
     for client in &mut clients {
         client.ping().await.unwrap();
     }
+    let (_, problems) = rig::get(tier.admin(0), "/api/v1/problems").await;
+    assert!(!problems.contains("broker_gone"), "{problems}");
+}
+
+#[tokio::test]
+async fn a_broker_that_crashes_and_leaves_dns_is_a_warning_until_a_reload_unless_it_was_drained() {
+    let port = crate::ports::claim();
+    let mut tier = Tier::new(&format!("discover = \"dns+a://brokers.test:{port}\""));
+    let hosts = [0, 1, 2].map(|index| tier.ip(index));
+    let mut brokers = Vec::new();
+    for host in hosts {
+        brokers.push(FakeBroker::start((host, port).into(), Script::Serve).await.unwrap());
+    }
+    let dns = DnsServer::start(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
+    let servers = format!("dns = {{ servers = [\"{}\"], ttl_floor = \"1s\" }}\n", dns.addr());
+    dns.set_a("brokers.test", hosts.to_vec(), 1);
+    tier.spawn(0, |text| text.insert_str(0, &servers));
+    tier.wait_eligible(0, 3).await;
+    let endpoints = async || {
+        tier.json(0, "/api/v1/pools/brokers").await["endpoints"].as_array().unwrap().clone()
+    };
+    let mut clients = tokio::task::JoinSet::new();
+    while endpoints().await.iter().any(|one| one["own_connections"] == 0) {
+        let connect = Connect::new(Version::V311, &clients.len().to_string());
+        let mut client = Client::connect(&tier.dialer(0), &connect).await.unwrap();
+        clients.spawn(async move { client.stream().read_u8().await });
+    }
+    assert!(tier.output(0, &["drain", &hosts[1].to_string()]).await.status.success());
+    tier.wait_eligible(0, 2).await;
+
+    brokers.truncate(1);
+    dns.set_a("brokers.test", hosts[..1].to_vec(), 1);
+    wait::until_async("both have left", async || endpoints().await.len() == 1).await;
+    let problems = async || tier.json(0, "/api/v1/problems").await.to_string();
+    let text = format!("broker {}:{port} has lost its clients and left DNS", hosts[2]);
+    wait::until_async("the crash is shown", async || problems().await.contains(&text)).await;
+    assert!(tier.output(0, &["reload"]).await.status.success());
+    wait::until_async("the warning ends", async || !problems().await.contains(&text)).await;
 }

@@ -340,6 +340,7 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
     let is_out = !reports.iter().any(|report| report.view.serves());
     let fallback = pool.fallback().status().filter(|(_, since)| since.is_some());
     let error = running.discovery.borrow().last_error.clone();
+    let gone = pool.departures.lock().unreplaced(now()).into_iter().take(NAMES_MAX);
     PoolCondition {
         name: pool.name().to_owned(),
         outage_s: is_out.then(|| out_since.map_or(0, |since| since.elapsed().as_secs())),
@@ -355,6 +356,7 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
         unserved: ends.unserved(pool.name()),
         split: running.split(),
         routing_obstacle: running.routing_obstacle(),
+        gone: gone.map(|(at, broker)| (broker.to_string(), seconds_since(at))).collect(),
         brokers: reports.iter().map(broker).collect(),
     }
 }

@@ -254,6 +254,7 @@ impl Reloader {
             let name = &settings.pool.name;
             let known = before.counted().find(|running| running.pool.name() == name);
             if let Some(running) = known {
+                running.pool.departures.lock().dismiss();
                 return self.pool_deps.change(running, new, settings, dns_changed);
             }
             let running = self.pool_deps.start(new, settings);

@@ -141,6 +141,7 @@ impl Actor {
 
     fn publish_snapshot(&self) {
         let snapshot = self.state.snapshot();
+        self.pool.departures.lock().observe(&snapshot, tidegate_runtime::clock::now());
         let may_lose = snapshot.endpoints.iter().any(EndpointSnapshot::may_lose_clients);
         self.publish.send_replace(Arc::new(snapshot));
         self.pool

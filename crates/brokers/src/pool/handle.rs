@@ -25,6 +25,7 @@ use tidegate_tier::closing::admission::{CloseRates, QueueRule};
 use tidegate_tier::closing::unfit::Evacuations;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent};
+use tidegate_tier::health::departures::Departures;
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
 use tidegate_tier::health::probe_verdict::Thresholds;
 use tidegate_tier::health::served::{CredentialsKey, FormerClients};
@@ -73,6 +74,8 @@ pub struct Pool {
     intake: Intake,
     handshakes: Intake,
     source_limiter: Arc<SourceLimiter>,
+    /// The brokers that have lost their clients and left DNS.
+    pub departures: Mutex<Departures>,
     /// Finds the endpoints that are slower than the others.
     pub comparison: Comparison,
     /// The addresses of endpoints that have IPv4 and IPv6.
@@ -190,6 +193,7 @@ impl Pool {
             conflicts: ClientIdConflicts::default(),
             fallback: Fallback::default(),
             blocked: Mutex::default(),
+            departures: Mutex::default(),
             service: Mutex::default(),
             served: Mutex::new(FormerClients::new(seed, now)),
             logins: Mutex::new(LoginWatch::new(now)),

@@ -461,9 +461,17 @@ impl Drop for ConnectionGuard {
         let should_record = end.reason != CloseReason::HealthCheck && !self.was_silent(&end);
         self.record_violation(&end);
         let listener = &self.connection.origin().listener;
-        let client = self.connection.details().client(self.connection.peer).ip();
+        let details = self.connection.details();
+        let client = details.client(self.connection.peer).ip();
+        let broker = details.endpoint.filter(|_| self.stage == SetupStage::Joined);
+        drop(details);
         context.registry.record_refusal(client, end.reason, listener);
         let now = Instant::now().into_std();
+        if let Some(broker) = broker {
+            let is_cut =
+                matches!(end.reason, CloseReason::EndpointClosed | CloseReason::EndpointError);
+            context.pool.departures.lock().record_end(broker, is_cut, now);
+        }
         if should_record {
             self.record_ended(end.reason, now);
         }

@@ -114,7 +114,7 @@ impl<'f> TierPool<'f> {
         if !hangs {
             found.extend(self.weaknesses());
         }
-        found.extend([self.trial_denied(), self.on_backup(), self.vanished()]);
+        found.extend([self.trial_denied(), self.on_backup(), self.vanished(), self.gone()]);
         found.into_iter().flatten().chain(down::problems(down, rest)).collect()
     }
 
@@ -186,6 +186,22 @@ impl<'f> TierPool<'f> {
             ("has left the pool", "have left the pool"),
             &self.advice_for_vanished(),
         )
+    }
+
+    /// While a member still has the broker, another problem names it.
+    fn gone(&self) -> Option<Problem> {
+        let all =
+            self.views.iter().flat_map(|(member, pool)| pool.gone.iter().map(|one| (*member, one)));
+        let gone = all.filter(|(_, (address, _))| {
+            self.brokers.iter().all(|broker| broker.views[0].1.address != *address)
+        });
+        let for_s = gone.clone().map(|(_, (_, for_s))| *for_s).max()?;
+        let addresses = distinct(gone.clone().map(|(_, (address, _))| address.as_str()));
+        let says = ("has lost its clients and left DNS", "have lost their clients and left DNS");
+        let text = sentence("broker", &addresses, says);
+        let advice = "look for a crash, or a stop without `tidegate empty`; this warning ends when as many brokers have joined, after ten minutes, or with `tidegate reload --all`";
+        let problem = Problem::new(ProblemCause::BrokerGone, Severity::Warn, text, advice);
+        Some(problem.about(addresses).seen_by(gone.map(|(member, _)| member)).lasting(Some(for_s)))
     }
 
     /// The brokers that discovery lists. The others are only known because they have connections, perhaps of another member.

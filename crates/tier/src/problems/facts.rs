@@ -67,6 +67,8 @@ pub struct PoolCondition {
     pub split: Option<RoutingFinding>,
     /// Its brokers do not allow the routing probe.
     pub routing_obstacle: Option<RoutingFinding>,
+    /// The brokers that have lost their clients and left DNS, and how many seconds ago.
+    pub gone: Vec<(String, u64)>,
     /// Its brokers.
     pub brokers: Vec<BrokerCondition>,
 }

@@ -83,6 +83,8 @@ pub enum ProblemCause {
     JobPaused,
     /// Brokers are down, or fail all clients while others work.
     BrokerDown,
+    /// Brokers have lost their clients and left DNS without a drain, as containers do when they crash.
+    BrokerGone,
     /// Instances have stopped responding.
     InstanceLost,
     /// No instance is at the address of a seed.
@@ -212,6 +214,7 @@ impl Problem {
             | C::RoutingProbeRefused
             | C::ApiKeyRefused
             | C::BrokerDown
+            | C::BrokerGone
             | C::BrokerFull
             | C::BrokerStarting
             | C::BrokerFails
