@@ -257,6 +257,24 @@ async fn an_idle_client_is_pinged_and_closed_if_it_does_not_reply() {
 }
 
 #[tokio::test]
+async fn a_client_stays_after_an_empty_pong_without_a_mask() {
+    let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
+    let rig = Rig::start_with(&[broker.addr()], "", "", &listener(""));
+    rig.wait_eligible(1).await;
+    let mut client = TcpStream::connect(rig.addr("ws")).await.unwrap();
+    let connect =
+        [REQUEST.as_bytes(), &frame(0x82, &Connect::new(Version::V311, "paho").bytes())].concat();
+    let pong_and_ping = [&b"\x8a\0"[..], &frame(0x82, b"\xc0\0")].concat();
+    for (sent, answer) in [(connect, &b"\x20\x02\0\0"[..]), (pong_and_ping, b"\xd0\0")] {
+        client.write_all(&sent).await.unwrap();
+        let mut received = Vec::new();
+        while !received.ends_with(answer) {
+            received.push(wait::within("the answer", client.read_u8()).await.unwrap());
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_protocol_violation_ends_with_its_close_code() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let more = "ws = { message_bytes_max = \"1KiB\" }";

@@ -198,6 +198,8 @@ impl Frames {
             }
         }
         match (info.mask, &self.masks) {
+            // Paho for Python answers our pings so, against RFC 6455 §5.1. A mask would protect nothing.
+            (None, None) if matches!(info.opcode, Opcode::Pong) && length == 0 => {}
             (None, None) => return Err(FrameViolation::Unmasked),
             (Some(_), Some(_)) => return Err(FrameViolation::Masked),
             _ => {}

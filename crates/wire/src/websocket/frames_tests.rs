@@ -161,6 +161,8 @@ fn a_violation_gets_a_close_frame_with_its_code_and_reason() {
         (frame(0x89, &long), FrameViolation::LongControl, 1002),
         (frame(0x88, &long), FrameViolation::LongControl, 1002),
         (b"\x82\x01x".to_vec(), FrameViolation::Unmasked, 1002),
+        (b"\x8a\x01x".to_vec(), FrameViolation::Unmasked, 1002),
+        (b"\x88\x00".to_vec(), FrameViolation::Unmasked, 1002),
         (b"\x89\x00".to_vec(), FrameViolation::Unmasked, 1002),
         (frame(0x80, b"x"), FrameViolation::NothingToContinue, 1002),
         (frame(0x00, b"x"), FrameViolation::NothingToContinue, 1002),
