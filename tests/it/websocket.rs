@@ -186,6 +186,23 @@ async fn the_broker_receives_the_clients_own_request_and_address() {
 }
 
 #[tokio::test]
+async fn clients_and_health_checks_send_the_name_of_a_broker_as_host() {
+    let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
+    let gateway = Gateway::start(broker.addr()).await.unwrap();
+    let host = format!("localhost:{}", gateway.addr().port());
+    let mut tier = crate::cluster::Tier::new(&format!(
+        "discover = 'dns+a://{host}'\ntransport = 'ws'\nhealth.probe = 'mqtt'"
+    ));
+    tier.spawn(0, |_| {});
+    tier.wait_eligible(0, 1).await;
+    wait::until("a health check has come", || !gateway.requests().is_empty()).await;
+    Client::connect(&tier.dialer(0), &Connect::new(Version::V311, "a")).await.unwrap();
+    for request in gateway.requests() {
+        assert_eq!(request.headers()["host"], host);
+    }
+}
+
+#[tokio::test]
 async fn a_broker_that_opens_no_websocket_costs_a_client_nothing_but_time() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     for response in [UpgradeReply::Status(429), UpgradeReply::Status(404), UpgradeReply::Close] {

@@ -48,7 +48,7 @@ pub struct Target {
     pub priority: u16,
     /// Maximum number of connections from the whole tier. `None`: the pool's setting.
     pub max_connections: Option<u32>,
-    /// The DNS name that led to this address, for display and the `Host` header of HTTP probes. Empty for fixed addresses.
+    /// The DNS name that led to this address, for display and the `Host` header of HTTP requests. Empty for fixed addresses.
     pub name: String,
     /// The one of several configured names that led here, for the certificate. Never a name from a DNS answer. Empty otherwise.
     pub domain: String,

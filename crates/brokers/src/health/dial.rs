@@ -62,19 +62,19 @@ pub(super) struct ConnectOptions<'a> {
     pub(super) known_as: Option<SocketAddr>,
     /// Local addresses: the first one that has a free port is used.
     pub(super) sources: &'a [IpAddr],
-    /// The path of the WebSocket that carries MQTT.
-    pub(super) websocket: Option<&'a str>,
+    /// The path of the WebSocket that carries MQTT, and the broker's DNS name.
+    pub(super) websocket: Option<(&'a str, &'a str)>,
 }
 
 impl<'a> ConnectOptions<'a> {
     /// For the MQTT port of a broker.
-    pub(super) fn of_pool(settings: &'a Settings, broker: EndpointId) -> Self {
+    pub(super) fn of_pool(settings: &'a Settings, broker: EndpointId, name: &'a str) -> Self {
         Self {
             header: settings.proxy_header,
             tls: settings.tls.as_ref(),
             known_as: Some(broker.addr()),
             sources: &settings.sources,
-            websocket: settings.websocket.as_deref(),
+            websocket: settings.websocket.as_deref().map(|path| (path, name)),
         }
     }
 }

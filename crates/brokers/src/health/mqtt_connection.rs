@@ -22,11 +22,10 @@ impl MqttConnection {
         connect_options: ConnectOptions<'_>,
         deadline: &ProbeDeadline,
     ) -> Result<Self, ProbeError> {
-        let path = connect_options.websocket;
         let stream = dial::open(addr, connect_options, deadline).await?;
         let mut connection = Self::over(stream);
-        if let Some(path) = path {
-            connection.upgrade(addr, path, deadline).await?;
+        if let Some((path, name)) = connect_options.websocket {
+            connection.upgrade(addr, name, path, deadline).await?;
         }
         Ok(connection)
     }
@@ -38,6 +37,7 @@ impl MqttConnection {
     async fn upgrade(
         &mut self,
         host: SocketAddr,
+        name: &str,
         path: &str,
         deadline: &ProbeDeadline,
     ) -> Result<(), ProbeError> {
@@ -48,6 +48,7 @@ impl MqttConnection {
             protocol: "mqtt",
             kept: "",
             host,
+            name,
             client: None,
             is_tls: false,
         };

@@ -59,7 +59,7 @@ impl NetworkProber {
     async fn probe_at(&self, broker: &Target, address: SocketAddr) -> ProbeOutcome {
         let target = &Target { id: address.into(), ..broker.clone() };
         let deadline = ProbeDeadline::start(self.settings.timeout);
-        let connect_options = ConnectOptions::of_pool(&self.settings, broker.id);
+        let connect_options = ConnectOptions::of_pool(&self.settings, broker.id, &broker.name);
         match &self.settings.probe {
             Probe::Tcp => tcp::probe(target.id.addr(), connect_options, &deadline).await.into(),
             Probe::Http { path, port, expected_status, drain_status, fallback_path, headers } => {

@@ -182,6 +182,7 @@ impl<'p> Rounds<'p> {
         let end = self.probe.tasks.end.child_token();
         let session = ProbeSession {
             broker,
+            dns_name: self.probe.snapshot.borrow().name_of(broker),
             name,
             settings: Arc::clone(&self.settings),
             dual_stack: self.probe.dual_stack.clone(),

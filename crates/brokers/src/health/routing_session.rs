@@ -101,6 +101,7 @@ impl From<EncodeError> for SessionEnd {
 /// The task for one broker. It connects again until `end` is cancelled.
 pub(super) struct ProbeSession {
     pub(super) broker: EndpointId,
+    pub(super) dns_name: String,
     pub(super) name: u64,
     pub(super) settings: Arc<Settings>,
     pub(super) dual_stack: DualStack,
@@ -208,7 +209,7 @@ impl ProbeSession {
             let stream = stand_in(self.broker).ok_or(ProbeError::Refused)?;
             return Ok(MqttConnection::over(ProbeStream::Right(Box::new(stream))));
         }
-        let options = ConnectOptions::of_pool(&self.settings, self.broker);
+        let options = ConnectOptions::of_pool(&self.settings, self.broker, &self.dns_name);
         MqttConnection::open(self.dual_stack.current(self.broker), options, deadline).await
     }
 

@@ -32,6 +32,12 @@ impl PoolSnapshot {
         self.endpoints.iter().filter(|view| view.state != EndpointState::Vanished)
     }
 
+    /// The DNS name that has led to an endpoint. Empty if there is none.
+    pub fn name_of(&self, id: EndpointId) -> String {
+        let view = self.endpoints.iter().find(|view| view.id() == id);
+        view.map(|view| view.target.name.clone()).unwrap_or_default()
+    }
+
     /// The listed brokers that have a name of their own.
     pub fn broker_names(&self) -> BTreeMap<EndpointId, BrokerName> {
         let brokers = self.listed().filter(|view| !view.is_spare_address);

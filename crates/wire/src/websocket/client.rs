@@ -19,6 +19,8 @@ pub struct UpgradeRequest<'w> {
     pub kept: &'w str,
     /// The broker's address.
     pub host: SocketAddr,
+    /// The broker's DNS name, by which an ingress in front of it may route. Empty if it has none.
+    pub name: &'w str,
     /// The client's address. `None` for tidegate's own connections.
     pub client: Option<SocketAddr>,
     /// Whether the client is connected by TLS.
@@ -42,12 +44,16 @@ impl UpgradeRequest<'_> {
     /// Encodes the request. The key consists of 16 random bytes. `X-Forwarded-Port` is the client's port, as EMQX expects
     /// (`proxy_port_header`). The `X-Forwarded` headers of the client itself are not forwarded.
     pub fn request(&self, key: [u8; 16]) -> Vec<u8> {
-        let Self { target, path, protocol, kept, host, client, is_tls } = self;
+        let Self { target, path, protocol, kept, host, name, client, is_tls } = self;
         let key = STANDARD.encode(key);
         let (own, query) = target.split_at(target.find('?').unwrap_or(target.len()));
         let path = path.unwrap_or(own);
         let named = kept.lines().any(|line| line.starts_with("host:"));
-        let host = if named { String::new() } else { format!("Host: {host}\r\n") };
+        let host = match name.trim_end_matches('.') {
+            _ if named => String::new(),
+            "" => format!("Host: {host}\r\n"),
+            name => format!("Host: {name}:{}\r\n", host.port()),
+        };
         let forwarded = client.map_or_else(String::new, |client| {
             let (ip, port) = (client.ip().to_canonical(), client.port());
             let scheme = if *is_tls { "https" } else { "http" };
@@ -104,6 +110,7 @@ mod tests {
             path: None,
             protocol: "mqtt",
             kept: "cookie: c=d\r\n",
+            name: "",
             host: "10.0.0.1:8083".parse().unwrap(),
             client: Some("192.0.2.1:4711".parse().unwrap()),
             is_tls: true,
@@ -116,7 +123,10 @@ mod tests {
              Sec-WebSocket-Protocol: mqtt\r\nX-Forwarded-For: 192.0.2.1\r\nX-Forwarded-Port: 4711\r\n\
              X-Forwarded-Proto: https\r\ncookie: c=d\r\n\r\n"
         );
+        let by_name = UpgradeRequest { name: "emqx.example.", ..request }.request([0; 16]);
+        assert!(String::from_utf8(by_name).unwrap().contains("\r\nHost: emqx.example:8083\r\n"));
         let named = UpgradeRequest {
+            name: "emqx.example",
             kept: "host: mqtt.example\r\n",
             client: None,
             path: Some("/ws"),

@@ -369,7 +369,7 @@ impl SocketDialer<'_> {
     ) -> Result<Vec<u8>, ConnectFailure> {
         let mut key = [0; 16];
         getrandom::fill(&mut key).map_err(|_error| ConnectFailure::Local)?;
-        let request = self.upgrade_request(endpoint, upstream).request(key);
+        let request = self.upgrade_request(endpoint, upstream, key);
         let header = match self.context.outbound {
             None => self.proxy_header(),
             Some(_) => Vec::new(),
@@ -397,11 +397,13 @@ impl SocketDialer<'_> {
         leftover.map_err(closed)
     }
 
-    fn upgrade_request<'w>(
-        &'w self,
+    fn upgrade_request(
+        &self,
         endpoint: EndpointId,
-        upstream: &'w WsUpstream,
-    ) -> UpgradeRequest<'w> {
+        upstream: &WsUpstream,
+        key: [u8; 16],
+    ) -> Vec<u8> {
+        let name = self.context.pool.snapshot().borrow().name_of(endpoint);
         let target = self.upgrade.map_or(DEFAULT_PATH, |upgrade| &upgrade.target);
         let tlvs = Tlvs::parse(self.proxy_tlvs).unwrap_or_default();
         UpgradeRequest {
@@ -410,9 +412,11 @@ impl SocketDialer<'_> {
             protocol: self.upgrade.map_or("mqtt", |upgrade| upgrade.protocol),
             kept: self.upgrade.map_or("", |upgrade| &upgrade.kept),
             host: endpoint.addr(),
+            name: &name,
             client: Some(self.peer),
             is_tls: self.tls.is_some() || tlvs.terminated_tls().is_some(),
         }
+        .request(key)
     }
 
     fn proxy_header(&self) -> Vec<u8> {
