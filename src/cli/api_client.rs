@@ -14,6 +14,7 @@ use std::future::pending;
 use std::io;
 use std::marker::PhantomData;
 use std::pin::pin;
+use std::sync::OnceLock;
 use std::time::Duration;
 use tidegate_api::bans::{BannedView, BansView};
 use tidegate_api::client_query::{ID_BYTES, beginning};
@@ -99,9 +100,9 @@ pub enum ClientError {
         /// The server's explanation and hints.
         message: String,
     },
-    /// The response is not JSON, so this is not the admin API of tidegate.
-    #[error("the response of {0} is not json")]
-    NotJson(String),
+    /// Another web server has the port. Prometheus has the same default.
+    #[error("what answers at {0} is not tidegate; give the address of its admin api with --admin")]
+    OtherProgram(String),
     /// The response is JSON, but a field has another type than in this release.
     #[error("the response has a field that this release cannot read")]
     Unexpected(#[source] serde_json::Error),
@@ -158,6 +159,7 @@ pub struct Client {
     port: u16,
     authority: String,
     token: Option<Secret>,
+    recognised: OnceLock<()>,
 }
 
 impl Client {
@@ -186,7 +188,8 @@ impl Client {
         if host.is_empty() {
             return Err(bad());
         }
-        Ok(Self { host, port, authority: authority.as_str().to_owned(), token })
+        let authority = authority.as_str().to_owned();
+        Ok(Self { host, port, authority, token, recognised: OnceLock::new() })
     }
 
     /// `GET /readyz`
@@ -372,8 +375,24 @@ impl Client {
     }
 
     fn request<T>(&self, method: Method, path: &str) -> Requested<T> {
+        // All fields of the views have defaults, so any JSON would read as "nothing is wrong".
+        // A proxy in between may pass only the second path.
+        if self.recognised.get().is_none()
+            && self.is_foreign("/readyz")?
+            && self.is_foreign("/api/v1/status")?
+        {
+            return Err(ClientError::OtherProgram(self.authority.clone()));
+        }
+        self.recognised.get_or_init(|| ());
         let (status, body) = self.fetch(method, path)?;
         self.parse_response(status, &body).map(Into::into)
+    }
+
+    /// Whether no instance answers a path like this. Other refusals have messages of their own.
+    fn is_foreign(&self, path: &str) -> Result<bool, ClientError> {
+        let (status, body) = self.fetch(Method::GET, path)?;
+        let json: Value = serde_json::from_slice(&body).unwrap_or_default();
+        Ok(matches!(status.as_u16(), 200..=400 | 404) && !json["phase"].is_string())
     }
 
     fn fetch(&self, method: Method, path: &str) -> Result<(StatusCode, Bytes), ClientError> {
@@ -451,7 +470,7 @@ impl Client {
         let value: Option<Value> = serde_json::from_slice(body).ok();
         let is_not_ready = value.as_ref().is_some_and(|value| value["ready"] == false);
         if status.is_success() || status == StatusCode::UNPROCESSABLE_ENTITY || is_not_ready {
-            return value.ok_or_else(|| ClientError::NotJson(self.authority.clone()));
+            return value.ok_or_else(|| ClientError::OtherProgram(self.authority.clone()));
         }
         let refusal = value.and_then(|value| ErrorView::deserialize(value).ok());
         let ErrorView { error: mut message, hints } = refusal.unwrap_or_default();
@@ -560,6 +579,6 @@ mod tests {
         assert!(refused(None).contains("requires a token; give it"));
         assert!(refused(Some("wrong")).starts_with("the token was refused by 127.0.0.1:9090"));
         let error = client.parse_response(StatusCode::OK, b"<html>").unwrap_err();
-        assert!(matches!(error, ClientError::NotJson(_)));
+        assert!(matches!(error, ClientError::OtherProgram(_)));
     }
 }

@@ -53,6 +53,10 @@ fn respond(
     let path = target.split('?').next().unwrap_or_default();
     let known = responses.iter().find(|(known, _)| *known == path);
     let (status, body) = match known {
+        // Commands recognise an instance by this.
+        None if path == "/readyz" && !responses.is_empty() => {
+            ("200 OK", json!({ "phase": "ready" }).to_string())
+        }
         Some((_, body)) => ("200 OK", body.to_string()),
         None => ("404 Not Found", json!({ "error": "no such path", "try": [] }).to_string()),
     };
@@ -224,6 +228,24 @@ fn an_earlier_release_shows_what_it_has_and_json_is_for_programs() {
         (code, &responses["status"]["name"], &responses["problems"]),
         (Some(0), &json!("lb-1"), &Value::Null)
     );
+}
+
+#[test]
+fn no_command_takes_another_program_for_an_instance() {
+    let paths = ["/readyz", "/api/v1/status", "/api/v1/pools", "/api/v1/bans", "/api/v1/reload"];
+    for responses in [Vec::new(), paths.map(|path| (path, json!({ "status": "ok" }))).into()] {
+        let other = Recording::start(any(), responses).addr.to_string();
+        for words in ["top --once", "status", "pools", "bans --json", "reload", "why sensor"] {
+            let mut command = Command::new(BINARY);
+            let output = command.args(words.split(' ')).args(["--admin", &other]).output().unwrap();
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(
+                error.contains("is not tidegate") && output.stdout.is_empty(),
+                "{words}: {error}"
+            );
+            assert_eq!(output.status.code(), Some(1), "{words}");
+        }
+    }
 }
 
 #[test]
