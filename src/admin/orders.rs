@@ -142,20 +142,26 @@ pub(super) fn log_and_describe(
     let ports =
         host.ports.iter().map(|port| log_and_describe_port(order, empties, port, not_stored, peer));
     let mut view = ports.reduce(OrderView::merged).unwrap_or_default();
-    view.warnings.extend(still_serving_warning(&host.still_serving));
+    view.warnings.extend(left_out_warning(&host.left_out, order.on));
     view
 }
 
-/// The operator's next step is usually to stop the host.
-fn still_serving_warning(others: &[KnownEndpoint]) -> Option<String> {
+/// The operator's next step is usually to stop this host, or the next one.
+fn left_out_warning(others: &[KnownEndpoint], is_drain: bool) -> Option<String> {
     let host = others.first()?.endpoint.addr().ip();
     let others = others.iter().map(|KnownEndpoint { endpoint, pool, connections, .. }| {
         format!("{endpoint} (pool {pool}, connections: {connections})")
     });
-    Some(format!(
-        "this host still serves clients at {}; before you stop it, `tidegate empty {host}` empties all its ports",
-        others.collect::<Vec<_>>().join(", ")
-    ))
+    let others = others.collect::<Vec<_>>().join(", ");
+    Some(if is_drain {
+        format!(
+            "this host still serves clients at {others}; before you stop it, `tidegate empty {host}` empties all its ports"
+        )
+    } else {
+        format!(
+            "this host stays drained at {others}; `tidegate undrain {host}` ends all its drains"
+        )
+    })
 }
 
 fn log_and_describe_port(

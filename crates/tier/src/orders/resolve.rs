@@ -70,8 +70,8 @@ pub struct HostDecision {
     /// One for each port that the order applies to. Never empty.
     pub ports: Vec<Decision>,
     /// Where the host still serves clients after a drain. These are not drained unasked, because
-    /// they may be different brokers.
-    pub still_serving: Vec<KnownEndpoint>,
+    /// they may be different brokers. After the end of a drain: where the host stays drained.
+    pub left_out: Vec<KnownEndpoint>,
 }
 
 /// Why an order is refused.
@@ -138,15 +138,16 @@ fn is_same_host(one: EndpointId, other: EndpointId) -> bool {
 }
 
 impl KnownEndpoint {
-    /// Whether this endpoint is on the drained host, and has clients or may get some. An idle port
-    /// in the same pool is left out, because a pool does not list one broker twice.
-    fn serves_beside(&self, drained: &[Decision]) -> bool {
+    /// Whether this endpoint is on the same host, and still serves or stays drained. An idle port
+    /// in the same pool does not count as serving, because a pool does not list one broker twice.
+    fn is_left_out(&self, drained: &[Decision], is_on: bool) -> bool {
         let mut addresses = drained.iter().flat_map(|port| &port.addresses);
         let mut in_pool = drained.iter().filter(|port| port.pools.contains(&self.pool)).peekable();
         let is_other_pool = in_pool.peek().is_none();
+        let serves = self.connections > 0 || self.usable && is_other_pool;
         addresses.any(|address| is_same_host(*address, self.endpoint))
             && !in_pool.any(|port| port.addresses.contains(&self.endpoint))
-            && (self.connections > 0 || self.usable && is_other_pool)
+            && if is_on { serves } else { self.ordered }
     }
 }
 
@@ -170,10 +171,9 @@ impl OrderRequest<'_> {
             }
             decision => vec![decision?],
         };
-        let others =
-            known.iter().filter(|other| is_drain && self.on && other.serves_beside(&ports));
-        let still_serving = others.take(LISTED_MAX).cloned().collect();
-        Ok(HostDecision { ports, still_serving })
+        let others = known.iter().filter(|other| is_drain && other.is_left_out(&ports, self.on));
+        let left_out = others.take(LISTED_MAX).cloned().collect();
+        Ok(HostDecision { ports, left_out })
     }
 
     fn decide_each(
@@ -485,7 +485,7 @@ mod tests {
         let host = order.decide_for_host(known, &["tcp".to_owned(), "ws".to_owned()])?;
         Ok([
             host.ports.iter().map(|one| one.endpoint.addr().port()).collect(),
-            host.still_serving.iter().map(|one| one.endpoint.addr().port()).collect(),
+            host.left_out.iter().map(|one| one.endpoint.addr().port()).collect(),
         ])
     }
 
@@ -524,5 +524,15 @@ mod tests {
         assert!(matches!(ports(drain, &two_hosts), Err(OrderRefusal::Ambiguous { .. })));
         let weight = OrderRequest { action: EndpointOverride::Weight(2), ..drain };
         assert!(matches!(ports(weight, &nodes()), Err(OrderRefusal::Ambiguous { .. })));
+    }
+
+    #[test]
+    fn the_end_of_a_drain_names_the_ports_of_its_host_that_stay_drained() {
+        let mut nodes = nodes().map(|node| KnownEndpoint { ordered: true, ..node });
+        let one_port = order("10.0.0.1:1883", None, false);
+        assert_eq!(ports(one_port, &nodes), Ok([vec![1883], vec![8083]]));
+        assert_eq!(ports(order("10.0.0.1", None, false), &nodes), Ok([vec![1883, 8083], vec![]]));
+        nodes[2].ordered = false;
+        assert_eq!(ports(one_port, &nodes), Ok([vec![1883], vec![]]));
     }
 }
