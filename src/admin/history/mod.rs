@@ -165,7 +165,7 @@ impl InstanceCounts {
         InstancePoint {
             connects: saturate_u32(self.accepted.saturating_sub(before.accepted)),
             refused: saturate_u32(self.closed.since(&before.closed).refused()),
-            kilobytes: saturate_u32(self.bytes.saturating_sub(before.bytes) / 1024),
+            bytes: self.bytes.saturating_sub(before.bytes),
             cpu_ms: saturate_u32(self.cpu.saturating_sub(before.cpu).as_millis()),
             ..point
         }
@@ -249,7 +249,7 @@ impl HistoryState {
         };
         let bytes = points.iter().map(|point| {
             let seconds = u64::from(point.steps) * STEP.as_secs();
-            (u64::from(point.kilobytes) * 1024).checked_div(seconds)
+            (seconds > 0).then(|| point.bytes.div_ceil(seconds))
         });
         InstanceHistory {
             instance: name.to_owned(),
@@ -452,5 +452,20 @@ mod tests {
             record_step(&history, 1, present.map(|last| report(last, 1, &[])).collect());
             assert_eq!([3, 5, 200].map(has), expected, "{absent:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_trickle_is_not_shown_as_no_traffic() {
+        let history = MetricHistory::default();
+        let counts = InstanceCounts { bytes: 270, ..InstanceCounts::default() };
+        let point = counts.since(
+            &InstanceCounts::default(),
+            InstancePoint { steps: 1, ..InstancePoint::default() },
+        );
+        let mut state = history.0.lock();
+        let due = state.due(Instant::now());
+        state.record_step(due, point, std::iter::empty());
+        let window = Window { end: state.steps, count: 1, group: 1, is_fine: true };
+        assert_eq!(state.instance("", window).bytes_per_s, [Some(27)]);
     }
 }

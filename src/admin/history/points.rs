@@ -14,8 +14,8 @@ pub(crate) struct InstancePoint {
     pub(crate) connects: u32,
     /// Clients that got no broker.
     pub(crate) refused: u32,
-    /// Forwarded, both directions together.
-    pub(crate) kilobytes: u32,
+    /// Forwarded, both directions together. An upgrade passes on whole KiB.
+    pub(crate) bytes: u64,
     pub(crate) cpu_ms: u32,
     pub(crate) memory_kb: u32,
 }
@@ -96,14 +96,15 @@ impl Point for InstancePoint {
             connections: mean(points.iter().map(|point| (point.connections, point.steps))),
             connects: total(points, |point| point.connects),
             refused: total(points, |point| point.refused),
-            kilobytes: total(points, |point| point.kilobytes),
+            bytes: points.iter().map(|point| point.bytes).sum(),
             cpu_ms: total(points, |point| point.cpu_ms),
             memory_kb: mean(points.iter().map(|point| (point.memory_kb, point.steps))),
         }
     }
 
     fn write(&self, write: &mut impl FnMut(u64)) {
-        let Self { steps, connections, connects, refused, kilobytes, cpu_ms, memory_kb } = *self;
+        let Self { steps, connections, connects, refused, bytes, cpu_ms, memory_kb } = *self;
+        let kilobytes = super::saturate_u32((bytes + 512) / 1024);
         for number in [steps, connections, connects, refused, kilobytes, cpu_ms, memory_kb] {
             write(number.into());
         }
@@ -116,7 +117,7 @@ impl Point for InstancePoint {
             connections: next()?,
             connects: next()?,
             refused: next()?,
-            kilobytes: next()?,
+            bytes: u64::from(next()?) * 1024,
             cpu_ms: next()?,
             memory_kb: next()?,
         })
@@ -182,7 +183,7 @@ mod tests {
             connections,
             connects: times,
             refused: 2 * times,
-            kilobytes: 3 * times,
+            bytes: (3 * times).into(),
             cpu_ms: 4 * times,
             memory_kb: 2 * connections,
         };
@@ -208,7 +209,8 @@ mod tests {
             point
         }
         let point: InstancePoint = read_and_written(&[1, 2, 3, 4, 5, 6, 7]);
-        assert_eq!([point.connects, point.refused, point.kilobytes, point.cpu_ms], [3, 4, 5, 6]);
+        assert_eq!([point.connects, point.refused, point.cpu_ms], [3, 4, 6]);
+        assert_eq!(point.bytes, 5 * 1024);
         assert_eq!(broker([1, 2, 3], [0, 8]), read_and_written(&[1, 2, 3, 6, 1, 9]));
         assert_eq!(EndpointPoint::default(), read_and_written(&[0; 6]));
     }
