@@ -308,6 +308,15 @@ fn secrets_alone_are_written_once_and_never_completed() {
     let (code, output, _) = run();
     assert_eq!(code, Some(0));
     assert!(output.starts_with("Kept in secrets: "), "{output}");
+    assert_eq!(run().2, "");
+    for (option, name) in [("name", "tier.example"), ("tier", "10.0.0.9")] {
+        let (code, _, warning) =
+            init(&folder, "secrets", &format!("--secrets-only --{option} {name}"));
+        assert!(
+            code == Some(0) && warning.contains(&format!("is not valid for {name}")),
+            "{warning}"
+        );
+    }
     assert_eq!(contents(&secrets), written);
 
     // A new key would not fit the certificate.

@@ -7,6 +7,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use std::path::Path;
 use std::time::Duration;
 use time::OffsetDateTime;
 
@@ -40,6 +43,12 @@ impl TrialCertificate {
         let certificate = server.signed_by(&key, &Issuer::new(authority, authority_key))?.pem();
         Ok(Self { authority: authority_pem, certificate, key: key.serialize_pem() })
     }
+}
+
+/// Whether a client that connects by this name or address would accept the certificate for it.
+pub(super) fn has_name(file: &Path, name: &str) -> anyhow::Result<bool> {
+    let der = CertificateDer::from_pem_file(file)?;
+    Ok(verify_server_name(&(&der).try_into()?, &name.try_into()?).is_ok())
 }
 
 /// P-256 is the cheapest for a handshake, and the one that all devices know. rcgen's default is another.

@@ -10,7 +10,7 @@ mod host;
 mod plan;
 mod steps;
 
-use super::{CliError, print_line};
+use super::{CliError, eprint_line, print_line};
 use crate::config::{Environment as _, System};
 use anyhow::Context as _;
 use certificate::TrialCertificate;
@@ -79,6 +79,16 @@ fn init_secrets(args: &InitArgs) -> Result<(), CliError> {
     let shown = args.folder.display();
     if files.iter().all(|file| args.folder.join(file.name()).is_file()) {
         print_line(&format!("Kept in {shown}: {names}"))?;
+        for name in args.name.iter().cloned().chain(args.tier.iter().map(HostAddress::to_string)) {
+            let fault = match certificate::has_name(&args.folder.join("server.crt"), &name) {
+                Ok(true) => continue,
+                Ok(false) => {
+                    format!("is not valid for {name}; for a new one, use another directory")
+                }
+                Err(error) => format!("cannot be checked for {name}: {error}"),
+            };
+            eprint_line(&format!("warning: the kept server.crt {fault}"));
+        }
     } else {
         folder::write_all(&args.folder, &files).context("nothing was written")?;
         print_line(&format!("Written to {shown}: {names}"))?;
