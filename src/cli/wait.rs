@@ -162,7 +162,11 @@ impl<'a> DrainWait<'a> {
                     .to_string(),
             );
         }
-        let why = if at_risk > 0 { ": closed, and not seen on another broker since" } else { "" };
+        let why = if at_risk > 0 {
+            ": closed, and not seen on another broker since; clients with a new id or with enhanced authentication are never seen, and may be back"
+        } else {
+            ""
+        };
         print_line(&format!("{} at risk{why}", counted(at_risk as u64, "persistent session")))
     }
 

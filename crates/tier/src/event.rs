@@ -233,11 +233,15 @@ impl ConnectFailure {
                 "does that port speak TLS? does pools.NAME.tls fit the brokers' certificates? `tidegate pools` has what probes say"
             }
             Self::UpgradeRefused(status) if is_full(status) => "are the brokers full?",
-            Self::UpgradeRefused(_) => "is the WebSocket of the brokers at that port and path?",
+            Self::UpgradeRefused(_) => {
+                "is the WebSocket of the brokers at that port and path? do they need another Host, or a header in ws.headers?"
+            }
             Self::NotMqtt(TLS_ALERT) => "does that port of the brokers speak TLS?",
             Self::NotMqtt(_) => "is that the MQTT port of the brokers?",
             Self::ConnackUnavailable(USE_ANOTHER_SERVER | SERVER_MOVED) | Self::Local => "",
-            Self::ConnackUnavailable(_) => "are the brokers full, or over a quota?",
+            Self::ConnackUnavailable(_) => {
+                "are the brokers full, over a quota, or without a node that they need?"
+            }
         }
     }
 }

@@ -45,7 +45,7 @@ pub fn describe(error: &TlsError, hello: Option<&ClientHello>) -> Option<String>
             ))
         }
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => Some(format!(
-            "the client offers no cipher suite that tls.ciphers and the certificate's key allow; {LEGACY_ADVICE}"
+            "the client offers no cipher suite that tls.ciphers and the certificate's key allow; if it needs RSA, add such a certificate, or else {LEGACY_ADVICE}"
         )),
         Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon) => {
             Some(if hello.is_some_and(|hello| hello.groups.iter().next().is_some()) {
@@ -124,16 +124,20 @@ const fn describe_path(error: &webpki::Error) -> Option<&'static str> {
 const fn describe_alert(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::UnknownCA => {
-            "the client does not trust the CA of the listener's certificate (unknown_ca); give it that CA"
+            "the client does not trust the CA of the listener's certificate (unknown_ca); give it that CA, or add the missing intermediates to the chain in tls.cert"
+        }
+        // libmosquitto sends this when its own check of the name fails.
+        AlertDescription::InternalError | AlertDescription::HandshakeFailure => {
+            "the client has aborted the handshake (internal_error or handshake_failure); check the names and intermediates of the listener's certificate, and the client's log"
         }
         AlertDescription::CertificateExpired => {
             "the client finds the listener's certificate expired (certificate_expired); check its dates and the client's clock"
         }
         AlertDescription::BadCertificate => {
-            "the client rejects the listener's certificate (bad_certificate); check its names and dates, and the client's CAs"
+            "the client rejects the listener's certificate (bad_certificate); check its names, dates and intermediates, and the client's CAs"
         }
         AlertDescription::CertificateUnknown => {
-            "the client rejects the listener's certificate (certificate_unknown); check its names and dates, and the client's CAs"
+            "the client rejects the listener's certificate (certificate_unknown); check its names, dates and intermediates, and the client's CAs"
         }
         _ => return None,
     })
@@ -194,6 +198,8 @@ mod tests {
     fn distrust_on_either_side_is_explained_in_words() {
         for (error, expected) in [
             (Error::AlertReceived(AlertDescription::UnknownCA), "does not trust the CA"),
+            (Error::AlertReceived(AlertDescription::UnknownCA), "missing intermediates"),
+            (Error::AlertReceived(AlertDescription::InternalError), "names and intermediates"),
             (CertificateError::UnknownIssuer.into(), "no CA in tls.client_ca"),
             (CertificateError::Expired.into(), "has expired"),
             (CertificateError::Revoked.into(), "is revoked"),

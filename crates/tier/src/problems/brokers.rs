@@ -29,7 +29,7 @@ const REFUSING_MS: u64 = 5000;
 /// The brokers of a pool need not begin to refuse at once, but within this time.
 const FAILING_OVER_MS: u64 = 30_000;
 
-const OWN_LIMITS: &str = "raise the broker's limit of connections or of their rate (EMQX: max_connections, max_conn_rate), or add a broker; if only some clients are refused, look for a quota or a licence";
+const OWN_LIMITS: &str = "the broker's log has the cause. At a limit, raise it (EMQX: max_connections, max_conn_rate) or add a broker; otherwise look for a quota, a licence, or a stopped node that the broker needs";
 
 /// A pool on all members that have it.
 struct TierPool<'f> {
@@ -331,7 +331,7 @@ impl<'f> TierPool<'f> {
         let (name, last) = (self.name, &failures.last);
         let problem = if is_full {
             let text = format!(
-                "the brokers of pool {name} are at a limit of connections or of their rate, and refuse new clients: {last}{consequence}"
+                "the brokers of pool {name} are at a limit or unavailable, and refuse new clients: {last}{consequence}"
             );
             Problem::new(ProblemCause::PoolFull, level, text, OWN_LIMITS)
         } else {

@@ -230,8 +230,13 @@ fn tls_failed(error: TlsError, hello: Option<&ClientHello>) -> ConnectionEnd {
 /// A client that leaves after a long wait in our queue has given up. As a failed handshake, that would count towards a ban.
 fn interrupted(error: HandshakeError, waited: Duration) -> ConnectionEnd {
     let has_given_up = waited >= NEWEST_FIRST_AFTER && !matches!(error, HandshakeError::Tls(_));
-    ConnectionEnd::with(
-        if has_given_up { CloseReason::ClientGone } else { CloseReason::TlsFailed },
-        error,
-    )
+    match error {
+        _ if has_given_up => ConnectionEnd::with(CloseReason::ClientGone, error),
+        // Node.js rejects a certificate without an alert.
+        HandshakeError::Closed | HandshakeError::Socket(_) => {
+            let advice = "unless the client lost its network or timed out, check the certificate's names and intermediates, and the client's CAs";
+            ConnectionEnd::with(CloseReason::TlsFailed, format!("{error}; {advice}"))
+        }
+        _ => ConnectionEnd::with(CloseReason::TlsFailed, error),
+    }
 }
