@@ -63,6 +63,8 @@ const brokerRow = (pool, endpoint, plots) => {
     ),
   ];
 };
+// With these problems, rebalancing would send clients to a broker that fails them.
+const LEVEL_OBSTACLES = "broker_fails broker_full job_paused logins_refused logins_time_out pool_blocked pool_full".split(" ");
 const poolFacts = pool => {
   const { discovery, level, fallback } = pool, age = discovery.last_success_age_s;
   return [
@@ -79,6 +81,7 @@ const poolFacts = pool => {
       ". The last answer stays in use.",
     ),
     level.connections > Math.max(5, pool.cluster_connections / 20) && mayWrite &&
+    !tier?.problems.some(problem => problem.pool === pool.name && LEVEL_OBSTACLES.includes(problem.cause)) &&
     make(
       "p",
       "soft",

@@ -50,17 +50,22 @@ pub(crate) fn pools_table(
             discovery(&pool.discovery),
             zone.unwrap_or_default(),
         );
-        out.extend([
-            line,
-            endpoints_table(pool, &extras.history, style),
-            fallback(pool),
-            uneven(pool),
-        ]);
+        out.extend([line, endpoints_table(pool, &extras.history, style), fallback(pool)]);
         let problems = extras.problems.iter().filter(|one| one.pool.as_ref() == Some(&pool.name));
+        if !problems
+            .clone()
+            .any(|problem| LEVEL_OBSTACLES.split(' ').any(|cause| cause == problem.cause))
+        {
+            out += &uneven(pool);
+        }
         out.extend(problems.map(problem_lines));
     }
     if out.is_empty() { "no pools\n".to_owned() } else { out }
 }
+
+/// With these problems, rebalancing would send clients to a broker that fails them.
+const LEVEL_OBSTACLES: &str =
+    "broker_fails broker_full job_paused logins_refused logins_time_out pool_blocked pool_full";
 
 fn endpoints_table(pool: &PoolView, history: &HistoryView, style: TableStyle) -> String {
     let mut endpoints = Vec::from_iter(&pool.endpoints);
@@ -471,5 +476,19 @@ notice: rain, for 5 s
         ]);
         let lines: String = view::<Vec<_>>(&problems).iter().map(problem_lines).collect();
         assert_eq!(lines, "error: b, for 5 s\nwarn: a\n");
+    }
+
+    #[test]
+    fn rebalancing_is_not_advised_while_a_broker_of_that_pool_fails_clients() {
+        let pools: Vec<_> = view(&json!([{ "name": "a", "level": { "connections": 30 } }]));
+        for (pool, cause, is_advised) in
+            [("a", "broker_fails", false), ("a", "broker_down", true), ("b", "broker_fails", true)]
+        {
+            let problems = view(&json!([{ "pool": pool, "cause": cause }]));
+            let extras = PoolExtras { problems, history: HistoryView::default() };
+            let table = super::pools_table(&pools, &extras, Width::Narrow);
+            assert_eq!(table.contains("tidegate level"), is_advised, "{table}");
+        }
+        assert!(include_str!("../../admin/page/brokers.js").contains(LEVEL_OBSTACLES));
     }
 }
