@@ -283,6 +283,24 @@ fn input_that_is_not_a_configuration_is_named_in_the_error() {
 }
 
 #[test]
+fn a_virtual_address_and_a_limit_beside_strict_affinity_get_their_advice() {
+    let folder = Folder::new();
+    let sticky = "stick-table type ip size 1k\n stick on src";
+    let limited = "server small 10.0.0.9:1883 maxconn 20";
+    for (lines, advice, is_given) in [
+        ("bind 192.0.2.100:1884 transparent", "ip_nonlocal_bind", true),
+        (&format!("{sticky}\n {limited}"), "even if others have room", true),
+        (sticky, "even if others have room", false),
+        (limited, "even if others have room", false),
+    ] {
+        folder.write("haproxy.cfg", &format!("{PLAIN} {lines}\n"));
+        let text = run(&folder, &["haproxy.cfg"]).1.replace('#', "");
+        let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert_eq!(words.contains(advice), is_given, "{text}");
+    }
+}
+
+#[test]
 fn an_inspect_delay_of_zero_is_no_timeout() {
     let folder = Folder::new();
     let preface_timeout = |delay: &str| {

@@ -67,7 +67,7 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
     for entry in &mut config.entries {
         let DraftEntry::Listener(listener) = entry else { continue };
         if sockets.get(&listener.bind) > Some(&1) {
-            let text = "another listener or server has this port with other settings, and tidegate cannot choose between them by server_name or address";
+            let text = "another listener or server has this port with other settings, and tidegate cannot choose between them by server_name or address. If that is a web site, the former proxy has to keep this port and forward to tidegate on another one (docs/behind-a-balancer.md)";
             listener.notes.add(listener.pos, &listener.bind, text.to_owned(), NoteLevel::Closes);
         }
         let is_shared =
@@ -75,6 +75,18 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
         for counter in listener.counters.iter().filter(is_shared) {
             let text = "counted the connections of several ports together; here, each listener has the whole limit";
             listener.notes.todo(listener.pos, counter, text);
+        }
+    }
+}
+
+/// Explains limits of brokers in pools with strict affinity. A hash cannot tell a new client from a known one.
+pub(crate) fn limits(config: &mut DraftConfig<'_>) {
+    for pool in config.pools.iter_mut().filter(|pool| pool.settings.has("affinity_strict")) {
+        if pool.settings.has("max_connections")
+            || pool.endpoints.iter().any(|one| one.max_connections.is_some())
+        {
+            let text = "with affinity_strict, a client whose broker is at this limit is refused, even if others have room. Raise the limit, or set weights in proportion to the limits; if the brokers form a cluster, delete affinity_strict";
+            pool.notes.explain(pool.pos, "max_connections", text);
         }
     }
 }

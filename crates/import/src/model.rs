@@ -360,6 +360,7 @@ impl<'f> DraftConfig<'f> {
         conflicts::tickets(self);
         self.drop_unusable_affinity();
         self.drop_unused_pools();
+        conflicts::limits(self);
         resolver::apply(self);
         let mut counts = HashMap::new();
         for notes in self.all_notes() {

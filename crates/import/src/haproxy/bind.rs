@@ -6,7 +6,11 @@ use crate::model::{DraftListener, ListenError, each_port};
 use crate::note::{NoteLevel, Notes};
 
 const DIFFERENCES: [Difference; 4] = [
-    ("transparent", NoteLevel::Todo, "has no counterpart; bind an address of this host instead"),
+    (
+        "transparent",
+        NoteLevel::Todo,
+        "has no counterpart; for a virtual address, as with keepalived, bind 0.0.0.0 or [::], or set the sysctl ip_nonlocal_bind to 1",
+    ),
     (
         "mss",
         NoteLevel::Todo,
