@@ -6,6 +6,7 @@ containers/test_compose.py has the use with Docker Compose.
 import asyncio
 import os
 import re
+import socket
 import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -20,6 +21,7 @@ from .bed import DNS, REPOSITORY, Bed, eventually, listens
 COMMANDS_MAX = 6
 # Beside 1883. A broker on the same host has them on all addresses.
 PORTS_OF_EMQX = (8883, 8083, 8084, 18083)
+PORT_OF_PROMETHEUS = 9090
 
 
 @pytest.fixture
@@ -105,7 +107,7 @@ class Reader:
         await self.until("echo running: $(jobs -r).", r"running: \.")
 
 
-@pytest.fixture(params=["alone", "beside_emqx"])
+@pytest.fixture(params=["alone", "beside_emqx_and_prometheus"])
 async def reader(bed: Bed, has_namespace: bool, request: pytest.FixtureRequest) -> AsyncIterator[Reader]:
     if not has_namespace:
         pytest.skip("the README's ports need a network namespace")
@@ -113,6 +115,7 @@ async def reader(bed: Bed, has_namespace: bool, request: pytest.FixtureRequest) 
         await bed.mosquitto("127.0.0.1")
     else:
         await bed.mosquitto("0.0.0.0", settings=tuple(f"listener {port} 0.0.0.0" for port in PORTS_OF_EMQX))
+        bed.cleanup.enter_context(socket.create_server(("0.0.0.0", PORT_OF_PROMETHEUS)))
     own = ["--no-daemon", "--conf-file=/dev/null", f"--listen-address={DNS}", "--bind-interfaces", "--no-resolv", "--no-hosts"]
     bed.start("dnsmasq", "dnsmasq", *own, "--local=/internal/", "--host-record=emqx.internal,tidegate.internal,127.0.0.1")
     await eventually(lambda: listens(DNS, 53))
