@@ -10,21 +10,24 @@ token=$(cat /run/secrets/admin.token)
 
 fail() { echo "The test cluster is not ready: $1. See: $COMPOSE logs" >&2 && exit 1; }
 
-# wait_for_three INSTANCE RESOURCE STATE NOUN: waits until a list of the admin API has three entries in that state.
+# get INSTANCE RESOURCE: prints an answer of the admin API, or the error. Docker passes the user's proxy variables to containers, hence -Y.
+get() { timeout 5 wget -q -Y off -O - --header "Authorization: Bearer $token" "http://$1:9090/api/v1/$2" 2>&1; }
+
+# wait_for_three INSTANCE RESOURCE STATES NOUN: waits until a list of the admin API has three entries whose state matches the pattern.
 wait_for_three() {
     while true; do
-        # Docker passes the user's proxy variables to containers.
-        answer=$(timeout 5 wget -q -Y off -O - --header "Authorization: Bearer $token" "http://$1:9090/api/v1/$2" 2>&1)
-        [ "$(echo "$answer" | grep -o "\"state\": *\"$3\"" | wc -l)" -lt 3 ] || return 0
+        answer=$(get "$1" "$2")
+        [ "$(echo "$answer" | grep -oE "\"state\": *\"($3)\"" | wc -l)" -lt 3 ] || return 0
         case $answer in *"bad address"*) fail "$1 has stopped" ;; esac
-        [ "$(date +%s)" -lt "$deadline" ] || fail "fewer than three $4 are $3 for $1"
+        [ "$(date +%s)" -lt "$deadline" ] || fail "fewer than three $4 are ready for $1"
         sleep 1
     done
 }
 
 for instance in lb-1 lb-2 lb-3; do
     wait_for_three "$instance" members alive instances
-    wait_for_three "$instance" pools up brokers
+    # A drain outlasts a restart of the cluster, so waiting would not end it.
+    wait_for_three "$instance" pools "up|draining" brokers
 done
 
 cat <<END
@@ -58,6 +61,7 @@ Try three failures, and watch the page of lb-2. The second command ends each one
   $COMPOSE kill broker-1
   $COMPOSE start broker-1
 3. A broker hangs. It fails its health check and gets no new clients.
+   With EMQX, logins at the other nodes hang, too, because they wait for a lock on this one: see docs/emqx.md#a-node-that-hangs.
   $COMPOSE pause broker-2
   $COMPOSE unpause broker-2
 
@@ -69,3 +73,9 @@ Remove the cluster, with its token and its certificate, which is valid for 90 da
   $COMPOSE down --volumes
 
 END
+
+for overrides in drains bans; do
+    if get lb-2 "$overrides" | tr -d ' \n' | grep -qF "\"$overrides\":[{"; then
+        echo "Earlier overrides still apply, and may keep devices out. See: $COMPOSE exec lb-2 /tidegate $overrides"
+    fi
+done
