@@ -87,6 +87,7 @@ async def install_certificates(bed):
     await authority.issue("new", ["subjectAltName=" + ",".join(f"IP:{address}" for address in INSTANCES)])
     for source, target in (("devices.pem", "devices.crt"), ("new.pem", "server.crt"), ("new.key", "server.key")):
         shutil.copy(bed.folder / source, bed.folder / target)
+    bed.write("devices.crl", await authority.list_of([]))
     return authority.client("meter")
 
 
