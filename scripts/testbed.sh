@@ -209,12 +209,13 @@ command_fairness() {
 }
 
 # Runs the commands of docs/guide against real brokers and devices, and compares their output with the pages.
+# Also plays the recipes of the reference that move clients.
 #
-#   testbed.sh guide [--only main | emqx] [--write]     --write puts the output into the pages where it differs
+#   testbed.sh guide [--only main | emqx | RECIPE] [--write]     --write puts the output into the pages where it differs
 #
 # Exits with 0 if all commands do what the guide shows, with 1 if one does not, and with 2 if there is no result.
 command_guide() {
-    need mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base || exit 2
+    need mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base curl=curl || exit 2
     launch guide "$@"
 }
 

@@ -13,6 +13,7 @@ from ..stream import Target
 from ..subscribers import Subscribers
 from .lab import BROKERS, INSTANCES
 from .pages import Section
+from .recipe import Recipe
 from .shell import Shell
 
 PAGE = "5-emqx.md"
@@ -29,6 +30,7 @@ class EmqxLab:
         self._nodes = {host: EmqxNode(host, API_KEY) for host in NODES}
         self._devices = Subscribers("meter", [Target(host, source=DEVICE_ADDRESS) for host in INSTANCES.values()])
         self.preparations: dict[str, Callable[[Section], Awaitable[None]]] = {
+            "Write the files for EMQX": self._replace_first_tier,
             "Notice a split cluster": self._probe_routing,
             "Protect an external authentication backend": self._apply,
             "Keep the wills in an evacuation": self._evacuate,
@@ -55,6 +57,12 @@ class EmqxLab:
     async def devices_are_connected(self) -> None:
         await self._expect("all devices are connected", lambda: self._devices.absent() == 0)
 
+    async def _replace_first_tier(self, section: Section) -> None:
+        """A reader who types the pages in their order has the files of page 3."""
+        init = Recipe.read("guide/3-tier.md", "Write the files").prompted()[0]
+        await self._shell.output_of(init)
+        await self._shell.output_of(section.blocks["sh"])
+
     async def _apply(self, section: Section) -> None:
         """Each line of the section's example replaces the line with its key. A comment has to be that very line."""
         for name in INSTANCES:
@@ -66,9 +74,7 @@ class EmqxLab:
                 if count != 1:
                     raise SetupError(f"{file.name} has {count} places for: {line}")
             file.write_text(text)
-        code, output = await self._shell.run("tidegate reload --all")
-        if code != 0:
-            raise SetupError("\n".join(output))
+        await self._shell.output_of("tidegate reload --all")
 
     async def _probe_routing(self, section: Section) -> None:
         await self._devices.attach_application(Target(NODES[0]))

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import json
 import re
 import shutil
 import ssl
@@ -16,7 +17,7 @@ from ..mqtt import Connect, Message
 from ..process import SETUP_TIMEOUT_S, Process, SetupError, run, until
 from ..stream import Target
 from .pages import Section
-from .shell import Shell
+from .shell import PageError, Shell
 
 INSTANCES = {"lb-1": "10.0.0.5", "lb-2": "10.0.0.6", "lb-3": "10.0.0.7"}
 BROKERS = ("10.0.0.11", "10.0.0.12", "10.0.0.13", "10.0.0.14")
@@ -183,6 +184,9 @@ class Lab:
     async def _crash_broker(self, _: Section) -> None:
         # The second job is the old process of the upgrade. A reader comes here after it has ended.
         await self._shell.run("kill %2; wait %2")
+        for overrides in ("drains", "bans"):
+            if left := json.loads(await self._shell.output_of(f"tidegate {overrides} --json"))[overrides]:
+                raise PageError(f"the everyday tasks have left {overrides}: {left}")
         self._brokers["10.0.0.12"].kill()
 
     async def _fail_devices(self, _: Section) -> None:

@@ -15,6 +15,10 @@ END = "end of the command, status "
 SHOWN_FOLDER = "/home/me"
 
 
+class PageError(Exception):
+    """A reader who follows a page does not get what it promises."""
+
+
 class Shell:
     def __init__(self, bash: asyncio.subprocess.Process, folder: Path) -> None:
         self._bash, self._folder = bash, folder
@@ -29,6 +33,13 @@ class Shell:
                 return int(line.removeprefix(END)), "\n".join(lines).rstrip().splitlines()
             lines.append(line.rstrip().replace(str(self._folder), SHOWN_FOLDER))
         raise SetupError(f"the shell has ended in: {command}")
+
+    async def output_of(self, command: str) -> str:
+        """Raises PageError if the command fails."""
+        code, lines = await self.run(command)
+        if code != 0:
+            raise PageError("\n".join([f"exit code {code}:", f"$ {command}", *lines]))
+        return "\n".join(lines)
 
 
 @contextlib.asynccontextmanager

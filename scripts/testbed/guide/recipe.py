@@ -1,0 +1,43 @@
+"""The commands and settings in one section of the manual. Unlike the guide, the reference shows no output."""
+
+import re
+import textwrap
+from dataclasses import dataclass
+from pathlib import Path
+
+from ..process import SetupError
+
+DOCS = Path(__file__).parents[3] / "docs"
+
+
+@dataclass
+class Recipe:
+    """Each method raises SetupError if it finds nothing, so that a reworded page cannot pass untested."""
+
+    heading: str
+    text: str
+
+    @classmethod
+    def read(cls, page: str, heading: str) -> "Recipe":
+        """The section ends at the next heading, also at one of a subsection."""
+        found = re.search(rf"(?ms)^#+ {re.escape(heading)}\n(.*?)(?=^##|\Z)", (DOCS / page).read_text())
+        if not found:
+            raise SetupError(f"{page} lacks the section: {heading}")
+        return cls(heading, found[1])
+
+    def blocks(self, language: str) -> list[str]:
+        """A block may be indented, as part of a list."""
+        return [textwrap.dedent(block) for block in self._find(rf"(?ms)^ *```{language}\n(.*?)^ *```")]
+
+    def prompted(self) -> list[str]:
+        """Returns the commands of a section of the guide, which follow a prompt."""
+        return self._find(r"(?m)^\$ (.*)")
+
+    def quoted(self, beginning: str) -> list[str]:
+        """Returns the commands or settings in the prose that begin with these words."""
+        return self._find(rf"`({re.escape(beginning)}[^`]*)`")
+
+    def _find(self, pattern: str) -> list[str]:
+        if found := re.findall(pattern, self.text):
+            return found
+        raise SetupError(f'the section "{self.heading}" lacks: {pattern}')
