@@ -86,13 +86,10 @@ def _two_workers(title: str, row: str) -> dict[str, Comparison]:
     return {name: between(f"{title}, two workers / one", row, f"{name}-2", f"{name}-1") for name in ("tidegate", "haproxy")}
 
 
-_WATCHED = Series("looked-at", "tidegate", "p99_us")
-STATUS_PAGES = Comparison("p99 with ten open status pages / without", _WATCHED, _WATCHED._replace(figure="unwatched_p99_us"))
-# Each compares a program with itself. All but `STATUS_PAGES` are the lines of the second table.
+# Each compares a program with itself.
 CHANGES = (
     _two_workers("CPU time of a TLS message with X25519", "workers-qos1"),
     _two_workers("CPU time of a TLS connect with X25519", "workers-connect"),
-    {"tidegate": STATUS_PAGES},
 )
 CONTROLS = tuple(between(f"{row.title}: control", row.name, "control", "tidegate") for row in ROWS.values() if "control" in row.contenders)
 

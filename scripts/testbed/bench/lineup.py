@@ -10,7 +10,6 @@ from .contenders import BROKERS, KINDS, LOAD_CORE, Contender, SealedBrokers, Set
 from .files import make_costly_certificate, make_many_certificates
 
 MEMBERS_MIN = 3
-LONE_ADDRESS = "127.0.11.1"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -51,12 +50,6 @@ class Lineup:
             self.contenders[entry] = self._own(kind.start(dataclasses.replace(setup, accepts_singly=entry.accepts_singly)))
         for contender in [*self.contenders.values(), *self.members]:
             contender.wait()
-
-    def start_lone_instance(self) -> Contender:
-        """Starts a tidegate outside of the tier."""
-        instance = self._idle_instance(LONE_ADDRESS, [LONE_ADDRESS])
-        instance.wait()
-        return instance
 
     def _idle_instance(self, address: str, tier: Sequence[str]) -> Contender:
         return self._own(Tidegate(Setup(KINDS["tidegate"].program() or "", self._folder, address, (LOAD_CORE,), tier=tier)))

@@ -2,14 +2,11 @@
 
 import asyncio
 import collections
-import concurrent.futures
 import contextlib
 import dataclasses
 import os
-import random
 import re
 import signal
-import statistics
 import subprocess
 import time
 from collections.abc import Iterator
@@ -22,7 +19,6 @@ from ..process import SETUP_TIMEOUT_S, Process, SetupError
 from ..stream import TLS_CONTEXT
 from .contenders import CONTENDER_CORE, PORTS, Contender, Haproxy, Tidegate, wait_for
 from .lineup import Lineup
-from .pages import Pages
 
 Figures = dict[str, float]
 
@@ -31,12 +27,9 @@ WARMUP_S = 0.08
 PACED = 10_000
 IDLE_CLIENTS = 3000
 STORM_CLIENTS = 1000
-WATCHED_CLIENTS = 9000
 # The usual connect timeout of MQTT libraries.
 PATIENCE_S = 10
 SENDERS = 200
-# With so many sockets, a virtual machine stood still for 50 ms every three seconds, behind any proxy. The median of three leaves that out.
-WINDOWS = 3
 # A client with OpenSSL reads one TLS record at a time.
 RECORD_BYTES = 16 * 1024
 SLOW_RECEIVERS = 50
@@ -220,29 +213,6 @@ def storm(turn: Slice, listener: str) -> Figures:
     return _cpu(answer) | _latency(answer["beside_us"]) | {"all_s": answer["all_s"], "failed": answer["failed"]}
 
 
-def looked_at(turn: Slice) -> Figures:
-    """Measures message latency with and without open status pages, in random order.
-
-    The load generator never sleeps here, so anything else on its core would count as latency. Therefore the pages and the other members run
-    in the idle time of the contender's core. For the figure without pages, they poll an instance outside of the tier, so that their own
-    cost is in both figures.
-    """
-    elsewhere = turn.lineup.start_lone_instance()
-    figures: dict[str, list[float]] = collections.defaultdict(list)
-    browser = concurrent.futures.ThreadPoolExecutor(1, initializer=_step_back)
-    with turn.crowd("plain", WATCHED_CLIENTS - SENDERS), _awake(turn), browser:
-        for instance in [*turn.lineup.members, elsewhere]:
-            for thread in instance.threads():
-                _step_back(thread)
-        for prefix, polled in random.sample([("", turn.contender), ("unwatched_", elsewhere)], 2) * WINDOWS:
-            slowest_s = browser.submit(asyncio.run, Pages(polled.address).poll(WARMUP_S, turn.seconds))
-            answer = turn.request("qos1", "plain", payload=256, connections=SENDERS, rate=PACED)
-            found = _cpu(answer) | _latency(answer["latency_us"]) | {"answer_ms": 1000 * slowest_s.result()}
-            for name, value in found.items():
-                figures[prefix + name].append(value)
-    return {name: statistics.median(values) for name, values in figures.items()}
-
-
 def idle(turn: Slice, listener: str, has_burst: bool = False) -> Figures:
     """Measures the memory of a connection; with `has_burst`, after 4 KiB in each direction."""
     # Warm up, so that one-time allocations are part of the baseline.
@@ -322,17 +292,11 @@ def _awake(turn: Slice) -> Iterator[None]:
     """Fills the idle time of the contender's core. A virtual core that has halted can take milliseconds to wake, which hides the proxy."""
     spinner = Process(turn.contender.log.with_suffix(".spinner"), "sh", "-c", "while :; do :; done")
     try:
-        _step_back(spinner.pid)
+        os.sched_setaffinity(spinner.pid, {CONTENDER_CORE})
+        os.sched_setscheduler(spinner.pid, os.SCHED_IDLE, os.sched_param(0))
         yield
     finally:
         spinner.kill()
-
-
-def _step_back(thread: int = 0) -> None:
-    """Lets a thread, by default this one, run only while the contender does not."""
-    with contextlib.suppress(ProcessLookupError):
-        os.sched_setaffinity(thread, {CONTENDER_CORE})
-        os.sched_setscheduler(thread, os.SCHED_IDLE, os.sched_param(0))
 
 
 def _kernel_bytes() -> int | None:

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from .contradictions import contradictions
-from .figures import CHANGES, CONTROLS, IMPATIENT, LINES, OTHERS, PROXIES, STATUS_PAGES, Line
+from .figures import CHANGES, CONTROLS, IMPATIENT, LINES, OTHERS, PROXIES, Line
 from .report import judged, number, table
 from .results import Results, Series
 from .rows import PUBLISHED
@@ -66,10 +66,8 @@ def _ratios(results: Results) -> str:
 def _changes(results: Results) -> str:
     lines = []
     for line in CHANGES:
-        if line["tidegate"] is STATUS_PAGES:
-            continue
         ratios = {name: results.ratio(one.above, one.below) for name, one in line.items()}
-        lines.append([line["tidegate"].title, judged(ratios["tidegate"]), judged(ratios.get("haproxy"))])
+        lines.append([line["tidegate"].title, judged(ratios["tidegate"]), judged(ratios["haproxy"])])
     return table(["", "tidegate", "HAProxy"], lines)
 
 
@@ -103,6 +101,5 @@ def _rounds(results: Results) -> str:
     lines = [
         f"Rounds: {', '.join(rounds)}." + (f" Failed slices, which are left out: {failed}." if failed else ""),
         f"tidegate beside itself, for TLS messages, connects and bulk: {', '.join(controls)}.",
-        f"{STATUS_PAGES.title}: {judged(results.ratio(STATUS_PAGES.above, STATUS_PAGES.below))}.",
     ]
     return "\n".join(lines) + "\n"

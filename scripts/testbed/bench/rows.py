@@ -32,7 +32,6 @@ DURATION = ("seconds",)
 REST = ("cpu_us", "wakeups")
 LATENCY = ("p99_us", "p50_us", "cpu_us", *BUSY)
 STORM = ("max_us", "p50_us", "all_s", "failed", *BUSY)
-PAGES = ("p99_us", "unwatched_p99_us", "p50_us", "unwatched_p50_us", "answer_ms", *BUSY)
 IMPATIENT = ("in_percent", "all_in_times", "useful_percent", "wasted", "clients", "peak_mb")
 BYTES = ("bytes", "bytes_with_kernel")
 CALLS = ("calls", "receive", "send", "sendto", "wait", "rest")
@@ -50,13 +49,12 @@ class Group:
 
 
 # Together 33 minutes.
-CPU_TIME = Group("CPU time", 840)
+CPU_TIME = Group("CPU time", 970)
 SLOW_RECEIVERS = Group("slow receivers", 130)
 DISTANCE = Group("distance", 80, rounds=3)
 RESTING = Group("idle tier", 150, rounds=3)
 WAITING = Group("latency", 120)
 MEMORY = Group("memory", 80, rounds=3)
-LOOKING = Group("status pages", 130)
 TWO_WORKERS = Group("two workers", 90)
 COMING_BACK = Group("impatient clients", 330, rounds=1)
 
@@ -123,7 +121,6 @@ def _published() -> list[Row]:
         Row("storm", "message beside a reconnect storm", _load(loads.storm, "p256"), PROXIES, STORM, WAITING),
         Row("idle-plain", "idle connection, plain", _load(loads.idle, "plain"), PROXIES, BYTES, MEMORY, 0.25, IDLE_BUFFERS),
         Row("idle-tls", "idle connection, TLS", _load(loads.idle, "p256"), PROXIES, BYTES, MEMORY, 0.25, IDLE_BUFFERS),
-        Row("looked-at", "message among 9000 clients, ten open status pages", loads.looked_at, ("tidegate",), PAGES, LOOKING, 1),
         Row("workers-qos1", "message, TLS, one and two workers", _messages("p256"), WORKERS, CPU, TWO_WORKERS),
         Row("workers-connect", "new connection, TLS, P-256, one and two workers", _connects("p256"), WORKERS, CPU, TWO_WORKERS),
         _impatient("impatient", "storm of impatient clients", _load(loads.impatient, "costly"), ("installed", *TUNABLE), COMING_BACK),

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ..bench import agreement, pages, report
+from ..bench import agreement, report
 from ..bench.contenders import KINDS
 from ..bench.contradictions import contradictions
 from ..bench.publish import publish
@@ -138,10 +138,3 @@ def test_runs_do_not_agree_if_one_ratio_has_moved() -> None:
     text, do_agree = agreement.compare(generated(), other)
     assert not do_agree
     assert re.search(r"connect-plain, cpu_us: installed / nginx .*differ", text)
-
-
-def test_the_polled_requests_are_those_of_the_page() -> None:
-    script = (REPOSITORY / "src/admin/page/main.js").read_text()
-    asked = set(re.findall(r'\b(?:get|getIfKnown|getLater|part)\((?:\s*//.*)?\s*"(\w+)', script))
-    assert {path.partition("?")[0] for steps in pages.LOOPS.values() for step in steps for path in step} == asked
-    assert set(pages.LOOPS) == {int(ms) // 1000 for ms in re.findall(r"\b(?:STATE|PROBLEMS|TIER)_MS = (\d+)", script)}
