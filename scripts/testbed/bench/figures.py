@@ -66,14 +66,6 @@ LINES = (
         "idle connection, TLS with X25519, with the kernel", "idle-tls", "bytes_with_kernel", "B", "memory of an idle connection with TLS"
     ),
 )
-# The columns of the table of impatient clients, with row and contender.
-IMPATIENT = {
-    "tidegate": ("impatient", "installed"),
-    "HAProxy": ("impatient", "haproxy"),
-    "HAProxy, tuned": ("impatient-tuned", "haproxy"),
-    "NGINX": ("impatient", "nginx"),
-    "NGINX, tuned": ("impatient-tuned", "nginx"),
-}
 
 
 def between(title: str, row: str, above: str, below: str) -> Comparison:

@@ -29,6 +29,9 @@ IDLE_CLIENTS = 3000
 STORM_CLIENTS = 1000
 # The usual connect timeout of MQTT libraries.
 PATIENCE_S = 10
+# A core of 2 GHz signs about 17 times a second with the costly key. So these clients need three times their patience.
+IMPATIENT_CLIENTS = 500
+MUTE_HELLOS_PER_S = 35
 SENDERS = 200
 # A client with OpenSSL reads one TLS record at a time.
 RECORD_BYTES = 16 * 1024
@@ -138,26 +141,28 @@ def paced_connects(turn: Slice, rate: int) -> Figures:
     return _cpu(turn.request("connects", "plain", rate=rate, warmup=0.5))
 
 
-def impatient(turn: Slice, listener: str, patience: int | str = PATIENCE_S) -> Figures:
-    """Measures a storm that takes `turn.seconds` of the contender's own handshakes. It gets twice that time."""
-    handshake_s = _handshake_s(turn, listener)
-    count = round(turn.seconds / handshake_s)
-    answer = turn.request("impatient", listener, connections=count, patience=patience, seconds=2 * turn.seconds)
-    figures = {"in_percent": 100 * answer["units"] / count, "clients": count}
-    if answer["units"] == count:
-        figures["all_in_times"] = answer["took_s"] / turn.seconds
-    # The others do not count their signatures.
-    figures["useful_percent"] = 100 * answer["units"] * handshake_s / answer["cpu_seconds"]
+def impatient(turn: Slice, listener: str, clients: int = IMPATIENT_CLIENTS, patience: int | str = PATIENCE_S) -> Figures:
+    """Measures how many clients of a storm get in within `turn.seconds`. Each contender gets the same number, whatever its speed."""
+    _tune(turn, listener)
+    answer = turn.request("impatient", listener, connections=clients, patience=patience)
+    figures = _got_in(answer, clients)
     if isinstance(turn.contender, Tidegate):
         figures["wasted"] = sum(one["tls_wasted"] for one in turn.contender.api("listeners")["listeners"])
     return figures | _end_storm(turn)
 
 
-def beside_mute_hellos(turn: Slice, listener: str) -> Figures:
-    """Measures how many of 100 impatient clients get in, while hellos that never finish come twice as fast as the contender signs."""
-    flood = 2 / _handshake_s(turn, listener)
-    answer = turn.request("impatient", listener, connections=100, flood=flood, lead=2 * PATIENCE_S)
-    return {"in_percent": answer["units"], "clients": 100, "took_s": answer["took_s"]} | _end_storm(turn)
+def beside_mute_hellos(turn: Slice, listener: str, clients: int = 100) -> Figures:
+    """Measures how many impatient clients get in, while hellos that never finish come faster than the contender signs."""
+    _tune(turn, listener)
+    answer = turn.request("impatient", listener, connections=clients, flood=MUTE_HELLOS_PER_S, lead=2 * PATIENCE_S)
+    return _got_in(answer, clients) | _end_storm(turn)
+
+
+def _got_in(answer: Json, clients: int) -> Figures:
+    figures = {"got_in": answer["units"], "clients": clients}
+    if answer["units"] == clients:
+        figures["all_in_s"] = answer["took_s"]
+    return figures
 
 
 def _end_storm(turn: Slice) -> Figures:
@@ -167,13 +172,12 @@ def _end_storm(turn: Slice) -> Figures:
     return {"peak_mb": peak_mb}
 
 
-def _handshake_s(turn: Slice, listener: str) -> float:
-    """Returns the CPU time of a connect. On the listener "tuned", HAProxy is limited to nine tenths of that rate from now on."""
-    # Without pauses, as in a storm: a core that wakes for each handshake takes a quarter longer.
-    handshake_s = turn.request("connects", listener, connections=1, seconds=4, warmup=0.5)["cpu_us_per_unit"] / 1e6
+def _tune(turn: Slice, listener: str) -> None:
+    """On the listener "tuned", limits HAProxy to nine tenths of the handshakes that it can compute."""
     if listener == "tuned" and isinstance(turn.contender, Haproxy):
+        # Without pauses, as in a storm: a core that wakes for each handshake takes a quarter longer.
+        handshake_s = turn.request("connects", listener, connections=1, seconds=4, warmup=0.5)["cpu_us_per_unit"] / 1e6
         turn.contender.limit_handshakes(round(0.9 / handshake_s))
-    return handshake_s
 
 
 def refused(turn: Slice, listener: str, says: str, reason: str) -> Figures:

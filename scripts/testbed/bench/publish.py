@@ -2,13 +2,16 @@
 
 from pathlib import Path
 
+from . import storm_tables
 from .contradictions import contradictions
-from .figures import CHANGES, CONTROLS, IMPATIENT, LINES, OTHERS, PROXIES, Line
+from .figures import CHANGES, CONTROLS, LINES, OTHERS, PROXIES, Line
 from .report import judged, number, table
-from .results import Results, Series
+from .results import Results
 from .rows import PUBLISHED
 
 END = "<!-- end -->"
+# A comment ends a Markdown table, so a single row cannot stand between two markers.
+AFTER_STORM_ROW = "<!-- storm: scripts/bench.sh --publish adds its row above, if tidegate leads -->\n"
 
 
 def publish(results: Results, repository: Path) -> list[Path]:
@@ -16,12 +19,14 @@ def publish(results: Results, repository: Path) -> list[Path]:
     if found := contradictions(results):
         raise SystemExit("not published:\n" + "\n".join(f"- {one}" for one in found))
     manual = {"figures": _figures(results), "changes": _changes(results), "run": _run(results)}
+    readme = repository / "README.md"
     pages = {
-        repository / "docs/performance.md": manual | {"impatient": _impatient(results)},
+        repository / "docs/performance.md": manual | {"impatient": storm_tables.manual_table(results)},
         repository / "docs/contributors/measuring.md": {"rounds": _rounds(results)},
-        repository / "README.md": {"ratios": _ratios(results)},
+        readme: {"ratios": _ratios(results)},
     }
     texts = {page: _filled(page, parts) for page, parts in pages.items()}
+    texts[readme] = _with_storm_row(texts[readme], storm_tables.readme_row(results))
     for page, text in texts.items():
         page.write_text(text)
     return list(pages)
@@ -35,6 +40,13 @@ def _filled(page: Path, parts: dict[str, str]) -> str:
             raise SystemExit(f"not published: {page} lacks the markers of {name}")
         text = before + marker + part + rest[rest.index(END) :]
     return text
+
+
+def _with_storm_row(readme: str, row: str) -> str:
+    if AFTER_STORM_ROW not in readme:
+        raise SystemExit("not published: README.md lacks the marker of the storm")
+    lines = [line for line in readme.splitlines(keepends=True) if not line.startswith(storm_tables.README_ROW_START)]
+    return "".join(lines).replace(AFTER_STORM_ROW, row + AFTER_STORM_ROW)
 
 
 def _others(results: Results) -> list[str]:
@@ -69,20 +81,6 @@ def _changes(results: Results) -> str:
         ratios = {name: results.ratio(one.above, one.below) for name, one in line.items()}
         lines.append([line["tidegate"].title, judged(ratios["tidegate"]), judged(ratios["haproxy"])])
     return table(["", "tidegate", "HAProxy"], lines)
-
-
-def _impatient(results: Results) -> str:
-    def cells(title: str, figure: str, form: str) -> list[str]:
-        values = [results.typical(Series(row, contender, figure)) for row, contender in IMPATIENT.values()]
-        return [title, *("-" if value is None else form.format(value) for value in values)]
-
-    lines = [
-        cells("clients that are in after 60 s", "in_percent", "{:.0f} %"),
-        cells("time until all are in, divided by those 30 s", "all_in_times", "{:.2f}"),
-        cells("CPU time that ends in a connection", "useful_percent", "{:.0f} %"),
-        cells("clients", "clients", "{:.0f}"),
-    ]
-    return table(["TLS with X25519", *IMPATIENT], lines)
 
 
 def _run(results: Results) -> str:

@@ -32,7 +32,7 @@ DURATION = ("seconds",)
 REST = ("cpu_us", "wakeups")
 LATENCY = ("p99_us", "p50_us", "cpu_us", *BUSY)
 STORM = ("max_us", "p50_us", "all_s", "failed", *BUSY)
-IMPATIENT = ("in_percent", "all_in_times", "useful_percent", "wasted", "clients", "peak_mb")
+IMPATIENT = ("got_in", "clients", "all_in_s", "wasted", "peak_mb")
 BYTES = ("bytes", "bytes_with_kernel")
 CALLS = ("calls", "receive", "send", "sendto", "wait", "rest")
 
@@ -48,7 +48,7 @@ class Group:
     rounds: int = 0
 
 
-# Together 33 minutes.
+# Together 41 minutes.
 CPU_TIME = Group("CPU time", 970)
 SLOW_RECEIVERS = Group("slow receivers", 130)
 DISTANCE = Group("distance", 80, rounds=3)
@@ -56,7 +56,7 @@ RESTING = Group("idle tier", 150, rounds=3)
 WAITING = Group("latency", 120)
 MEMORY = Group("memory", 80, rounds=3)
 TWO_WORKERS = Group("two workers", 90)
-COMING_BACK = Group("impatient clients", 330, rounds=1)
+COMING_BACK = Group("impatient clients", 810, rounds=3)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -94,7 +94,7 @@ _messages, _connects = partial(_load, loads.messages), partial(_load, loads.conn
 
 
 def _impatient(
-    name: str, title: str, load: Callable[[Slice], Figures], contenders: Sequence[str], group: Group | None = None, seconds: float = 30
+    name: str, title: str, load: Callable[[Slice], Figures], contenders: Sequence[str], group: Group | None = None, seconds: float = 60
 ) -> Row:
     return Row(name, title, load, contenders, IMPATIENT, group, seconds, listeners="impatient")
 
@@ -171,15 +171,13 @@ def _for_developers() -> list[Row]:
             Row(f"refused-{name}", f"refused client: {title}", load, (*TIDEGATES, "haproxy"), figures, seconds=1, listeners="refused")
         )
     for suffix, listener, contenders in (("", "costly", CLASSIC), ("-tuned", "tuned", TUNABLE)):
-        for name, patience, seconds in (("mixed", "mixed", 30), ("long", 10, 100), ("long-mixed", "mixed", 100)):
-            title = f"storm of {seconds} s of handshakes, patience {patience}, listener {listener}"
-            rows.append(
-                _impatient(f"impatient-{name}{suffix}", title, _load(loads.impatient, listener, patience), contenders, seconds=seconds)
-            )
+        for name, patience, scale in (("mixed", "mixed", 1), ("long", 10, 3), ("long-mixed", "mixed", 3)):
+            clients = scale * loads.IMPATIENT_CLIENTS
+            title = f"storm of {clients} clients, patience {patience}, listener {listener}"
+            load = _load(loads.impatient, listener, clients, patience)
+            rows.append(_impatient(f"impatient-{name}{suffix}", title, load, contenders, seconds=scale * 60))
         load = _load(loads.beside_mute_hellos, listener)
-        rows.append(
-            _impatient(f"impatient-flood{suffix}", f"clients beside mute hellos, listener {listener}", load, contenders, seconds=60)
-        )
+        rows.append(_impatient(f"impatient-flood{suffix}", f"clients beside mute hellos, listener {listener}", load, contenders))
     for name, word in (("ws", "WebSocket"), ("wss", "WebSocket over TLS")):
         row = partial(Row, contenders=CLASSIC, listeners="websocket")
         rows += [
