@@ -1,4 +1,4 @@
-"""The processes of one round: the load generator, the contenders side by side, and the other members of tidegate's tier."""
+"""The processes of one round: the load generator, the contenders side by side, and the other members of each tidegate's tier."""
 
 import contextlib
 import dataclasses
@@ -8,8 +8,6 @@ from pathlib import Path
 from ..loadgen import Load
 from .contenders import BROKERS, KINDS, LOAD_CORE, Contender, SealedBrokers, Setup, Tidegate
 from .files import make_costly_certificate, make_many_certificates
-
-MEMBERS_MIN = 3
 
 
 @dataclasses.dataclass(frozen=True)
@@ -29,6 +27,8 @@ class Lineup:
 
     def __init__(self, stack: contextlib.ExitStack, folder: Path, entries: Sequence[Entry]) -> None:
         self._stack, self._folder = stack, folder
+        # The other members of each contender's tier. They have no clients, and are there so that the figures include gossip.
+        self.members: dict[Contender, list[Contender]] = {}
         self.load = Load(BROKERS, LOAD_CORE)
         stack.callback(self.load.end)
         if any(entry.listeners == "impatient" for entry in entries):
@@ -38,21 +38,29 @@ class Lineup:
             # First, because after one failed connect NGINX treats a broker as down for ten seconds.
             self._own(SealedBrokers(folder)).wait()
 
-        addresses = {entry: f"127.0.10.{number}" for number, entry in enumerate(entries, 1)}
-        tier = [address for entry, address in addresses.items() if KINDS[entry.name].start is Tidegate]
-        idle = [f"127.0.10.{101 + number}" for number in range(max(1, MEMBERS_MIN - len(tier)) if tier else 0)]
-        # Members without clients, so that the figures include gossip.
-        self.members = [self._idle_instance(address, idle + tier) for address in idle]
-        self.contenders: dict[Entry, Contender] = {}
-        for entry, address in addresses.items():
-            kind = KINDS[entry.name]
-            setup = Setup(kind.program() or "", folder, address, kind.cores, kind.workers, entry.listeners, entry.buffer, idle + tier)
-            self.contenders[entry] = self._own(kind.start(dataclasses.replace(setup, accepts_singly=entry.accepts_singly)))
-        for contender in [*self.contenders.values(), *self.members]:
-            contender.wait()
+        self.contenders = {entry: self._start(entry, number) for number, entry in enumerate(entries, 1)}
+        for contender in self.contenders.values():
+            for process in [contender, *self.members[contender]]:
+                process.wait()
 
-    def _idle_instance(self, address: str, tier: Sequence[str]) -> Contender:
-        return self._own(Tidegate(Setup(KINDS["tidegate"].program() or "", self._folder, address, (LOAD_CORE,), tier=tier)))
+    def _start(self, entry: Entry, number: int) -> Contender:
+        kind = KINDS[entry.name]
+        address = f"127.0.10.{number}"
+        # Each tidegate has a tier of its own. In a shared one, its figures would grow with the number of contenders.
+        others = [f"127.0.10.{100 + number}", f"127.0.10.{200 + number}"] if kind.start is Tidegate else []
+        common = Setup(kind.program() or "", self._folder, address, tier=[*others, address])
+        members = [self._own(Tidegate(dataclasses.replace(common, address=other, cores=(LOAD_CORE,)))) for other in others]
+        setup = dataclasses.replace(
+            common,
+            cores=kind.cores,
+            workers=kind.workers,
+            listeners=entry.listeners,
+            buffer=entry.buffer,
+            accepts_singly=entry.accepts_singly,
+        )
+        contender = self._own(kind.start(setup))
+        self.members[contender] = members
+        return contender
 
     def _own(self, contender: Contender) -> Contender:
         self._stack.callback(contender.stop)

@@ -208,7 +208,7 @@ def storm(turn: Slice, listener: str) -> Figures:
     """Measures how long clients wait when all reconnect at once, and the latency of clients that are already connected."""
     contender = turn.contender
     # The other proxies resume their own sessions, as instances with shared keys would. Idle members have no listener with admission.
-    issuer = turn.lineup.members[0] if isinstance(contender, Tidegate) and listener == "p256" else contender
+    issuer = turn.lineup.members[contender][0] if isinstance(contender, Tidegate) and listener == "p256" else contender
     answer = turn.request(
         "storm", listener, "resumed", connections=STORM_CLIENTS, beside=contender.at("plain"), tickets=issuer.at(listener)
     )

@@ -1,0 +1,56 @@
+"""Which processes a round starts, and what it asks of the load generator. No process really runs."""
+
+import collections
+import contextlib
+import tomllib
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from ..bench import contenders, lineup
+from ..bench.contenders import Contender, Haproxy, Kind, Tidegate
+from ..bench.lineup import Lineup
+from ..bench.loads import Slice
+from ..bench.rows import ROWS
+
+# No machine has it, so it differs from the contenders' core also where there is only one.
+LOAD_CORE = -1
+
+
+def fake_load(brokers: list[str], _core: int) -> Mock:
+    return Mock(brokers=brokers, request=Mock(return_value=collections.defaultdict(lambda: 1)))
+
+
+@pytest.fixture(autouse=True)
+def no_processes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(contenders, "Process", Mock())
+    monkeypatch.setattr(lineup, "Load", fake_load)
+    monkeypatch.setattr(lineup, "LOAD_CORE", LOAD_CORE)
+    monkeypatch.setattr(lineup, "make_costly_certificate", Mock())
+    monkeypatch.setattr(Kind, "program", lambda kind: kind.source)
+    monkeypatch.setattr(contenders, "wait_for", Mock())
+    monkeypatch.setattr(Contender, "peak_rss", Mock(return_value=0))
+    monkeypatch.setattr(Tidegate, "api", Mock(return_value={"listeners": []}))
+    monkeypatch.setattr(Haproxy, "limit_handshakes", Mock())
+
+
+def test_each_tidegate_has_its_own_tier_of_three_with_the_others_off_its_core(tmp_path: Path) -> None:
+    entries = [ROWS[row].entry(name) for row in ("qos1-tls", "qos1-wss") for name in ("tidegate", "installed")]
+    started = Lineup(contextlib.ExitStack(), tmp_path, entries)
+
+    assert len(list(tmp_path.glob("*.toml"))) == 3 * len(entries)
+    for contender in started.contenders.values():
+        members = started.members[contender]
+        assert [(one.setup.cores, one.setup.program) for one in members] == 2 * [((LOAD_CORE,), contender.setup.program)]
+        clusters = [tomllib.loads(one.instance.config.read_text())["cluster"] for one in [*members, contender]]
+        assert all(cluster["seeds"] == [one["bind"] for one in clusters] for cluster in clusters)
+
+
+@pytest.mark.parametrize(("row_name", "name"), [("impatient", "installed"), ("impatient", "haproxy"), ("impatient-tuned", "haproxy")])
+def test_each_proxy_gets_the_same_storm(row_name: str, name: str, tmp_path: Path) -> None:
+    row = ROWS[row_name]
+    started = Lineup(contextlib.ExitStack(), tmp_path, [row.entry(name)])
+    turn = Slice(started, started.contenders[row.entry(name)], row.seconds)
+    row.measure(turn)
+    assert started.load.request.call_args.kwargs.items() >= {"connections": 500, "patience": 10, "seconds": 60}.items()
