@@ -49,6 +49,7 @@ class Setup:
     tier: Sequence[str] = ()
     # The others accept one connection for each wake-up. That costs CPU time, but protects connected clients in a storm.
     accepts_singly: bool = False
+    brokers: Sequence[str] = BROKERS
 
     def fill(self, template: str, **more: object) -> str:
         more |= {"MULTI_ACCEPT": "off", "ACCEPTS": 1} if self.accepts_singly else {"MULTI_ACCEPT": "on", "ACCEPTS": 1024}
@@ -63,7 +64,7 @@ class Setup:
     @property
     def more_brokers(self) -> Sequence[str]:
         """The brokers of the additional listeners."""
-        return SEALED_BROKERS if self.listeners == "edge" else BROKERS
+        return SEALED_BROKERS if self.listeners == "edge" else self.brokers
 
 
 class Contender:
@@ -124,7 +125,7 @@ class Haproxy(Contender):
         def lines(brokers: Sequence[str]) -> str:
             return "\n".join(f"    server b{index} {broker}" for index, broker in enumerate(brokers))
 
-        text = setup.fill("haproxy.cfg", SERVERS=lines(BROKERS))
+        text = setup.fill("haproxy.cfg", SERVERS=lines(setup.brokers))
         if setup.listeners:
             text += setup.fill(f"{setup.listeners}/haproxy.cfg", SERVERS=lines(setup.more_brokers))
         super().__init__(setup, "env", OPENSSL_CONF, setup.program, "-db", "-f", setup.write("cfg", text))
@@ -146,9 +147,9 @@ class Nginx(Contender):
         has_streams = setup.listeners in ("edge", "impatient")
         edge = setup.fill(f"{setup.listeners}/nginx.conf", SERVERS=lines(SEALED_BROKERS)) if has_streams else ""
         module = packaged("/usr/lib/nginx/modules/ngx_stream_module.so")
-        text = setup.fill("nginx.conf", MODULE=module, EDGE=edge, SERVERS=lines(BROKERS))
+        text = setup.fill("nginx.conf", MODULE=module, EDGE=edge, SERVERS=lines(setup.brokers))
         if setup.listeners == "websocket":
-            text += setup.fill("websocket/nginx.conf", SERVERS=lines(BROKERS))
+            text += setup.fill("websocket/nginx.conf", SERVERS=lines(setup.brokers))
         super().__init__(setup, "env", OPENSSL_CONF, setup.program, "-e", "stderr", "-c", setup.write("conf", text))
 
     def pids(self) -> list[int]:
@@ -163,7 +164,7 @@ class Nginx(Contender):
 
 class Envoy(Contender):
     def __init__(self, setup: Setup) -> None:
-        sockets = [{"address": host, "port_value": int(port)} for host, port in (broker.split(":") for broker in BROKERS)]
+        sockets = [{"address": host, "port_value": int(port)} for host, port in (broker.split(":") for broker in setup.brokers)]
         endpoints = json.dumps([{"endpoint": {"address": {"socket_address": address}}} for address in sockets])
         more = setup.fill(f"{setup.listeners}/envoy.yaml") if setup.listeners else ""
         config = setup.write("yaml", setup.fill("envoy.yaml", SERVERS=endpoints, MORE=more))
@@ -177,7 +178,9 @@ class Floor(Contender):
     def __init__(self, setup: Setup) -> None:
         listeners = [f"{setup.address}:{PORTS['plain']}"]
         listeners += [f"{setup.address}:{PORTS[key]}={setup.folder}/{key}.crt,{setup.folder}/{key}.key" for key in ("p256", "rsa")]
-        super().__init__(setup, setup.program, "floor", *(word for listener in listeners for word in ("--listen", listener)), *BROKERS)
+        super().__init__(
+            setup, setup.program, "floor", *(word for listener in listeners for word in ("--listen", listener)), *setup.brokers
+        )
 
 
 class Tidegate(Contender):
@@ -188,7 +191,7 @@ class Tidegate(Contender):
         name = "lb-" + setup.address.rpartition(".")[2]
         self.instance = Instance(name, setup.address, setup.folder)
         seeds = [f"{member}:{GOSSIP_PORT}" for member in setup.tier]
-        text = setup.fill("tidegate.toml", NAME=name, SERVERS=listed(BROKERS), SEEDS=listed(seeds))
+        text = setup.fill("tidegate.toml", NAME=name, SERVERS=listed(setup.brokers), SEEDS=listed(seeds))
         if setup.listeners:
             text += setup.fill(f"{setup.listeners}/tidegate.toml", SERVERS=listed(setup.more_brokers))
         super().__init__(setup, setup.program, "run", "-c", str(self.instance.write_config(text)))

@@ -22,7 +22,7 @@ BUSY_MIN = 0.8
 # Rows and figures of which the second does all the work of the first, and more.
 ORDERS = (
     (("qos1-plain", "cpu_us"), ("qos1-tls", "cpu_us")),
-    (("qos1-plain", "cpu_us"), ("connect-plain", "cpu_us")),
+    (("qos1-plain", "cpu_us"), ("connect-plain-empty", "cpu_us")),
     (("connect-plain", "cpu_us"), ("connect-tls-resumed", "cpu_us")),
     (("connect-tls-resumed", "cpu_us"), ("connect-tls-p256", "cpu_us")),
     (("connect-tls-p256", "cpu_us"), ("connect-tls-rsa", "cpu_us")),

@@ -3,7 +3,7 @@
 import dataclasses
 
 from .results import Series
-from .rows import CPU_TIME, ROWS
+from .rows import CONNECTS, CPU_TIME, ROWS
 
 # What the README compares the binary of `cargo install` with, and what the manual does.
 PROXIES = {"haproxy": "HAProxy", "nginx": "NGINX", "envoy": "Envoy"}
@@ -46,6 +46,7 @@ LINES = (
     Line("CPU time of a message, TLS with X25519", "qos1-tls", "cpu_us", "µs", "CPU time of a message with TLS"),
     Line("CPU time of a message, WebSocket over TLS", "qos1-wss", "cpu_us", "µs"),
     Line("CPU time of a connect, plain", "connect-plain", "cpu_us", "µs", "CPU time of a new connection without TLS"),
+    Line("the same, with empty brokers", "connect-plain-empty", "cpu_us", "µs"),
     Line("CPU time of a connect, plain, at 200 a second", "connect-plain-paced", "cpu_us", "µs"),
     Line("CPU time of a connect, TLS with X25519, P-256 key", "connect-tls-p256", "cpu_us", "µs", "CPU time of a new connection with TLS"),
     Line("the same, resumed", "connect-tls-resumed", "cpu_us", "µs"),
@@ -119,7 +120,7 @@ TARGETS = (
     *(
         _at_most(1.15, between(f"{row.title}, `cargo install` / PGO", row.name, "installed", "tidegate"))
         for row in ROWS.values()
-        if row.group == CPU_TIME
+        if row.group in (CPU_TIME, CONNECTS)
     ),
     _figure("wake-ups of an idle instance in a second", "at-rest", "wakeups", 20),
     _figure("recv per message, plain", "syscalls-plain", "receive", 2.02),

@@ -15,6 +15,7 @@ from pathlib import Path
 from .. import mqtt
 from ..distance.link import Link
 from ..instance import Json
+from ..loadgen import Load
 from ..process import SETUP_TIMEOUT_S, Process, SetupError
 from ..stream import TLS_CONTEXT
 from .contenders import CONTENDER_CORE, PORTS, Contender, Haproxy, Tidegate, wait_for
@@ -52,6 +53,10 @@ class Slice:
     contender: Contender
     seconds: float
 
+    @property
+    def load(self) -> Load:
+        return self.lineup.loads[self.contender]
+
     def request(self, verb: str, listener: str, tls: str = "", **more: object) -> Json:
         """`tls` is the kind of handshake. By default it is a full one, if the listener has TLS."""
         parameters = {
@@ -62,7 +67,7 @@ class Slice:
             "seconds": self.seconds,
             "warmup": WARMUP_S,
         }
-        return self.lineup.load.request(verb, **parameters | more)
+        return self.load.request(verb, **parameters | more)
 
     @contextlib.contextmanager
     def crowd(self, listener: str, count: int) -> Iterator[None]:
@@ -71,7 +76,7 @@ class Slice:
         try:
             yield
         finally:
-            self.lineup.load.request("close")
+            self.load.request("close")
 
 
 def messages(turn: Slice, listener: str, payload: int = 256, connections: int = SENDERS, rate: int = 0) -> Figures:
@@ -221,12 +226,12 @@ def idle(turn: Slice, listener: str, has_burst: bool = False) -> Figures:
     """Measures the memory of a connection; with `has_burst`, after 4 KiB in each direction."""
     # Warm up, so that one-time allocations are part of the baseline.
     with turn.crowd(listener, 64):
-        turn.lineup.load.request("burst")
+        turn.load.request("burst")
     time.sleep(turn.seconds)
     own, kernel = turn.contender.rss(), _kernel_bytes()
     with turn.crowd(listener, IDLE_CLIENTS):
         if has_burst:
-            turn.lineup.load.request("burst")
+            turn.load.request("burst")
         # Memory is released with a delay.
         time.sleep(turn.seconds)
         own = (turn.contender.rss() - own) / IDLE_CLIENTS

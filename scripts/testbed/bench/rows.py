@@ -14,6 +14,10 @@ MESSAGE_BUFFERS = {"haproxy": "16384", "nginx": "16k"}
 IDLE_BUFFERS = {"haproxy": "16384", "nginx": "4k"}
 BULK_BUFFERS = {"haproxy": "65536", "nginx": "64k"}
 
+# The idle clients beside which connects are measured. Nearly empty brokers always look uneven, so the members of a tier keep making claims,
+# as they otherwise do only at the start of a storm. Each client takes two of a process's 20 000 descriptors.
+CONNECTED = 9000
+
 TIDEGATES = ("tidegate", "tidegate-b", "installed")
 TUNABLE = ("haproxy", "nginx")
 CLASSIC = (*TIDEGATES, *TUNABLE)
@@ -48,8 +52,9 @@ class Group:
     rounds: int = 0
 
 
-# Together 41 minutes.
-CPU_TIME = Group("CPU time", 970)
+# Together 42 minutes.
+CPU_TIME = Group("CPU time", 380)
+CONNECTS = Group("connects", 660)
 SLOW_RECEIVERS = Group("slow receivers", 130)
 DISTANCE = Group("distance", 80, rounds=3)
 RESTING = Group("idle tier", 150, rounds=3)
@@ -83,7 +88,10 @@ class Row:
         # A process that has served other clients has memory to spare.
         reserved_for = self.name if self.figures in (BYTES, IMPATIENT) else ""
         buffer = self.buffers.get(contender.partition("-")[0], "")
-        return Entry(contender, self.listeners, buffer, reserved_for, accepts_singly=self.figures in (STORM, IMPATIENT))
+        connected = CONNECTED if self.group == CONNECTS else 0
+        return Entry(
+            contender, self.listeners, buffer, reserved_for, accepts_singly=self.figures in (STORM, IMPATIENT), connected=connected
+        )
 
 
 def _load(function: Callable[..., Figures], *args: object, **more: object) -> Callable[[Slice], Figures]:
@@ -106,12 +114,13 @@ def _published() -> list[Row]:
         Row("qos1-plain", "message, plain", _messages("plain"), WITH_FLOOR, CPU, CPU_TIME),
         Row("qos1-tls", "message, TLS", _messages("p256"), WITH_CONTROL, CPU, CPU_TIME),
         Row("qos1-wss", "message, WebSocket over TLS", _messages("wss"), PROXIES, CPU, CPU_TIME, listeners="websocket"),
-        Row("connect-plain", "new connection, plain", _connects("plain", at_once=32), WITH_FLOOR, CPU, CPU_TIME),
-        Row("connect-plain-paced", "new connection, plain, 200/s", _load(loads.paced_connects, 200), CLASSIC, CPU, CPU_TIME, 0.5),
-        Row("connect-tls-p256", "new connection, TLS, P-256", _connects("p256"), WITH_CONTROL, CPU, CPU_TIME),
-        Row("connect-tls-resumed", "new connection, TLS, resumed", _connects("p256", "resumed"), WITH_FLOOR, CPU, CPU_TIME),
-        Row("connect-tls-rsa", "new connection, TLS, RSA-2048", _connects("rsa", at_once=4), PROXIES, CPU, CPU_TIME),
-        Row("connect-tls-mutual", "new connection, TLS, client certificate", _connects("mutual", at_once=8), PROXIES, CPU, CPU_TIME),
+        Row("connect-plain", "new connection, plain", _connects("plain", at_once=32), WITH_FLOOR, CPU, CONNECTS),
+        Row("connect-plain-empty", "new connection, plain, empty brokers", _connects("plain", at_once=32), WITH_FLOOR, CPU, CPU_TIME),
+        Row("connect-plain-paced", "new connection, plain, 200/s", _load(loads.paced_connects, 200), CLASSIC, CPU, CONNECTS, 0.5),
+        Row("connect-tls-p256", "new connection, TLS, P-256", _connects("p256"), WITH_CONTROL, CPU, CONNECTS),
+        Row("connect-tls-resumed", "new connection, TLS, resumed", _connects("p256", "resumed"), WITH_FLOOR, CPU, CONNECTS),
+        Row("connect-tls-rsa", "new connection, TLS, RSA-2048", _connects("rsa", at_once=4), PROXIES, CPU, CONNECTS),
+        Row("connect-tls-mutual", "new connection, TLS, client certificate", _connects("mutual", at_once=8), PROXIES, CPU, CONNECTS),
         Row("bulk-tls-down", "bulk to clients, TLS", _load(loads.bulk, "p256", "down"), WITH_CONTROL, PER_GB, CPU_TIME, 0.25, BULK_BUFFERS),
         Row("bulk-tls-large", "bulk to clients, TLS, packets of 256 KiB", large, WITH_FLOOR, PER_GB, CPU_TIME, 0.25, BULK_BUFFERS),
         Row("bulk-tls-slow", "bulk to slow receivers, TLS", loads.downloads, PROXIES, DOWNLOADS, SLOW_RECEIVERS, 1.5, BULK_BUFFERS),

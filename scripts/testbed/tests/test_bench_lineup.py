@@ -53,4 +53,19 @@ def test_each_proxy_gets_the_same_storm(row_name: str, name: str, tmp_path: Path
     started = Lineup(contextlib.ExitStack(), tmp_path, [row.entry(name)])
     turn = Slice(started, started.contenders[row.entry(name)], row.seconds)
     row.measure(turn)
-    assert started.load.request.call_args.kwargs.items() >= {"connections": 500, "patience": 10, "seconds": 60}.items()
+    assert turn.load.request.call_args.kwargs.items() >= {"connections": 500, "patience": 10, "seconds": 60}.items()
+
+
+def test_connects_run_beside_connected_clients_except_in_the_row_with_empty_brokers(tmp_path: Path) -> None:
+    crowded = [ROWS["connect-plain"].entry(name) for name in ("installed", "haproxy", "envoy")]
+    empty = ROWS["connect-plain-empty"].entry("installed")
+    started = Lineup(contextlib.ExitStack(), tmp_path, [*crowded, empty])
+
+    started.loads[started.contenders[empty]].request.assert_not_called()
+    for entry in crowded:
+        contender = started.contenders[entry]
+        load = started.loads[contender]
+        load.request.assert_called_once_with("open", target=contender.at("plain"), connections=9000)
+        broker = load.brokers[0].partition(":")[0]
+        configurations = [path for path in tmp_path.iterdir() if broker in path.read_text()]
+        assert len(configurations) == 1 + len(started.members[contender])

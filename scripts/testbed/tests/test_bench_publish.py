@@ -96,7 +96,7 @@ def test_stored_results_fill_all_pages(repository: Path) -> None:
     publish(Results.load(repository), repository)
     assert re.search(r"\| CPU time of a message without TLS \| 0\.\d\d \| equal \| 0\.\d\d \|", readme.read_text())
     assert re.search(r"\| clients that are in after 60 s( \| \d+, \d+, \d+){5} \|", page.read_text())
-    assert "CPU time 20 (capped), slow receivers 20 (capped), distance 3, idle tier 3, latency 20 (capped), memory 3," in method.read_text()
+    assert "CPU time 20 (capped), connects 20 (capped), slow receivers 20 (capped), distance 3, idle tier 3," in method.read_text()
     once = page.read_text()
     publish(generated(), repository)
     assert page.read_text() == once

@@ -15,7 +15,7 @@ from ..bench.rows import COMING_BACK, PUBLISHED, Row
 
 
 @pytest.mark.parametrize("slowdown", [1, 1.5])
-def test_a_complete_run_takes_under_41_minutes_and_discards_its_pilot(slowdown: float, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_complete_run_takes_under_42_minutes_and_discards_its_pilot(slowdown: float, monkeypatch: pytest.MonkeyPatch) -> None:
     clock, chance, slices = SimpleNamespace(now=0.0), random.Random(1), collections.Counter[str]()
 
     def lineup(_stack: object, _folder: Path, entries: Sequence[Entry]) -> SimpleNamespace:
@@ -40,7 +40,7 @@ def test_a_complete_run_takes_under_41_minutes_and_discards_its_pilot(slowdown: 
     run = rounds.Run([simulated(row) for row in PUBLISHED], Path())
     run.with_pilot(None)
 
-    assert 39 * 60 < clock.now < 41 * 60
+    assert 40 * 60 < clock.now < 42 * 60
     for row in PUBLISHED:
         measured = run.results.rows[row.name]
         assert len(measured.rounds) == slices[row.name] / len(row.contenders) - (0 if row.group.rounds else plan.PILOT_ROUNDS)
