@@ -50,7 +50,8 @@ def _with_storm_row(readme: str, row: str) -> str:
 
 
 def _others(results: Results) -> list[str]:
-    return [name for name in OTHERS if any(name in results.rows[line.row].binaries for line in LINES)]
+    names = [name for name in OTHERS if any(name in results.rows[line.row].binaries for line in LINES)]
+    return [name for name in names if name != "tidegate" or results.has_pgo_build(LINES[0].row)]
 
 
 def _figures(results: Results) -> str:
@@ -80,7 +81,8 @@ def _changes(results: Results) -> str:
     for line in CHANGES:
         ratios = {name: results.ratio(one.above, one.below) for name, one in line.items()}
         lines.append([line["tidegate"].title, judged(ratios["tidegate"]), judged(ratios["haproxy"])])
-    return table(["", "tidegate", "HAProxy"], lines)
+    own = "tidegate, PGO build" if "tidegate" in _others(results) else "tidegate"
+    return table(["", own, "HAProxy"], lines)
 
 
 def _run(results: Results) -> str:

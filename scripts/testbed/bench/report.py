@@ -61,6 +61,8 @@ def missed(results: Results, names: Collection[str]) -> list[str]:
 
 
 def _verdict(results: Results, target: Target) -> tuple[str, str]:
+    if target.below and target.below.contender == "tidegate" and not results.has_pgo_build(target.below.row):
+        return "-", "not measured"
     ratio = results.ratio(target.above, target.below) if target.below else None
     value = (ratio and ratio.value) if target.below else results.typical(target.above)
     if value is None:

@@ -48,6 +48,11 @@ class Results:
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "results.json").write_text(json.dumps(dataclasses.asdict(self), indent=1) + "\n")
 
+    def has_pgo_build(self, row: str) -> bool:
+        """A run without a PGO build has the binary of `cargo install` in its place."""
+        binaries = self.rows[row].binaries
+        return binaries.get("tidegate") != binaries.get("installed")
+
     def values(self, series: Series) -> list[float | None]:
         rounds = self.rows[series.row].rounds if series.row in self.rows else []
         return [one.get(series.contender, {}).get(series.figure) for one in rounds]

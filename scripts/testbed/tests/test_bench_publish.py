@@ -158,3 +158,16 @@ def test_the_readme_has_the_storm_only_while_tidegate_leads_in_all_runs(tidegate
     publish(with_storms(tidegate, haproxy), repository)
     assert storm_tables.README_ROW_START not in readme.read_text()
     assert "| 500, 499, 500 |" in page.read_text()
+
+
+def test_a_run_without_a_pgo_build_claims_nothing_about_it(repository: Path) -> None:
+    page, results = repository / "docs/performance.md", generated()
+    publish(results, repository)
+    assert page.read_text().count("PGO build |") == 2
+
+    for row in results.rows.values():
+        if "installed" in row.binaries:
+            row.binaries["installed"] = KINDS["tidegate"].source
+    publish(results, repository)
+    assert "PGO build |" not in page.read_text()
+    assert "message, TLS, `cargo install` / PGO" in report.missed(results, ["qos1-tls"])
