@@ -13,7 +13,8 @@ from pathlib import Path
 from .process import Process, until_ready
 from .stream import Transport
 
-# The same on all architectures. Python has no wrapper for it.
+# The same on all architectures. Python has no wrapper for the second, and conda's builds also lack os.pidfd_open.
+SYS_PIDFD_OPEN = 434
 SYS_PIDFD_GETFD = 438
 BACKLOG = 4096
 
@@ -91,7 +92,9 @@ def _raise_backlog(pid: int) -> None:
     Its backlog is fixed at 100. In a burst the kernel would drop SYNs by chance, and their retransmissions would decide the results.
     """
     libc = ctypes.CDLL(None, use_errno=True)
-    process = os.pidfd_open(pid)
+    process = libc.syscall(SYS_PIDFD_OPEN, pid, 0)
+    if process < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open has failed")
     try:
         for entry in Path(f"/proc/{pid}/fd").iterdir():
             copy = libc.syscall(SYS_PIDFD_GETFD, process, int(entry.name), 0)
