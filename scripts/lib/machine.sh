@@ -43,7 +43,13 @@ test_threads() {
 # programs_for WHAT PROGRAM=PACKAGE...: succeeds if `need` provides the programs. Otherwise WHAT is skipped.
 programs_for() {
     need "${@:2}" && return
-    skip "$1" "programs are missing; install these packages, here with Debian's names: $(missing_packages "${@:2}" | xargs)"
+    local missing installed
+    missing=$(missing_packages "${@:2}" | xargs)
+    if [ "$missing" = mosquitto ] && installed=$(command -v mosquitto); then
+        skip "$1" "$installed cannot read a configuration file in ${TMPDIR:-/tmp}, as under AppArmor; put another mosquitto first in PATH"
+    else
+        skip "$1" "programs are missing; install these packages, here with Debian's names: $missing"
+    fi
     return 1
 }
 

@@ -5,7 +5,7 @@
 # in /etc afterwards. Everything is in one folder, target/tools or TIDEGATE_TOOLS, which may be deleted at any time:
 #   root/  the files of Debian's packages     apt/    package lists, if those of the machine do not serve
 #   venv/  Python packages                    conda/  programs from conda-forge
-#   vmlinuz  Debian's kernel, for a guest
+#   vmlinuz  Debian's kernel, for a guest     first/  links to unpacked programs that replace those of the machine
 
 # With it, `cd` may go elsewhere, and prints where it went.
 unset CDPATH
@@ -35,8 +35,8 @@ absolute() {
 if [ -z "${TIDEGATE_TOOLS_ROOT-}" ]; then
     TIDEGATE_TOOLS=$(cd "$scripts_dir/.." && absolute "${TIDEGATE_TOOLS:-${CARGO_TARGET_DIR:-target}/tools}")
     export TIDEGATE_TOOLS TIDEGATE_TOOLS_ROOT=$TIDEGATE_TOOLS/root
-    # The machine's own programs come before the unpacked ones.
-    PATH=$TIDEGATE_TOOLS/venv/bin:$PATH:/usr/sbin:/sbin:$TIDEGATE_TOOLS/conda/bin
+    # The machine's own programs come before the unpacked ones, unless they are unusable.
+    PATH=$TIDEGATE_TOOLS/venv/bin:$TIDEGATE_TOOLS/first:$PATH:/usr/sbin:/sbin:$TIDEGATE_TOOLS/conda/bin
     for folder in usr/bin usr/sbin bin sbin; do PATH+=:$TIDEGATE_TOOLS_ROOT/$folder; done
     for folder in {usr/,}lib/"$(uname -m)"-linux-gnu{,/pulseaudio}; do
         LD_LIBRARY_PATH=${LD_LIBRARY_PATH:+$LD_LIBRARY_PATH:}$TIDEGATE_TOOLS_ROOT/$folder
@@ -63,6 +63,7 @@ need() {
     fi
     printf 'unpacking into %s: %s\n' "$TIDEGATE_TOOLS_ROOT" "${missing[*]}"
     exclusively apt unpack "${missing[@]}" || return
+    if [[ " ${missing[*]} " == *" mosquitto "* ]]; then put_first usr/sbin/mosquitto || return; fi
     for pair in "$@"; do
         is_present "${pair%%=*}" || { printf 'the package %s has no %s\n' "${pair#*=}" "${pair%%=*}" >&2 && return 1; }
     done
@@ -119,8 +120,24 @@ missing_packages() {
 is_present() {
     case $1 in
     /*) packaged "$1" ;;
+    mosquitto) mosquitto_reads_our_files ;;
     *) command -v "$1" ;;
     esac >/dev/null
+}
+
+# Ubuntu's AppArmor lets the installed mosquitto read its configuration only below /etc/mosquitto, and a snap has a /tmp of its own.
+# A mosquitto that can read this file names the unknown key and exits, without opening a port.
+mosquitto_reads_our_files() {
+    local file output
+    file=$(mktemp) && echo unknown_key_of_tidegate >"$file" || return
+    output=$(mosquitto -c "$file" 2>&1) || true
+    rm -f "$file"
+    [[ $output == *unknown_key_of_tidegate* ]]
+}
+
+# put_first FILE: makes PATH lead to this unpacked program, also if the machine has one of that name.
+put_first() {
+    mkdir -p "$TIDEGATE_TOOLS/first" && exclusively apt ln --symbolic --force "../root/$1" "$TIDEGATE_TOOLS/first/" && hash -r
 }
 
 # exclusively LOCK COMMAND...: runs the command in a subshell, and never beside another one with this lock.
@@ -172,6 +189,8 @@ with_lists() {
 download() {
     local plan action name names=()
     plan=$(own_apt install --simulate --no-install-recommends "$@") || return
+    # An installed package is only asked for if it is unusable. --reinstall would drop it without an error if the lists are outdated.
+    plan=$(sed -E 's/^([^ ]+) is already the newest version.*/Inst \1/' <<<"$plan")
     while read -r action name _; do
         # The C library only works with the loader of its own version. That for another processor is never loaded.
         case $action:$name in
