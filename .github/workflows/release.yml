@@ -34,7 +34,7 @@ jobs:
       - uses: ./.github/actions/prepare
       - run: .ci/in-debian.sh ./scripts/release.sh ${{ matrix.build }} --out target/release-files
       - run: .ci/in-debian.sh ./scripts/package/test-release.sh ${{ matrix.test }} --files target/release-files
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: files-${{ matrix.architecture }}
           path: target/release-files
@@ -54,7 +54,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           pattern: files-*
           path: target

@@ -23,7 +23,7 @@ jobs:
       - run: .ci/in-debian.sh ./scripts/test.sh --release
       - run: .ci/in-debian.sh ./scripts/fuzz.sh 60
         if: ${{ !cancelled() }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         if: always()
         with:
           name: release-gate
