@@ -247,6 +247,8 @@ install_pytest() {
 install_requirements() {
     local venv=$TIDEGATE_TOOLS/venv installed pip=(-m pip)
     installed=$venv/installed-$(cksum <"$1" | cut -d ' ' -f 1)
+    # The environment only links to its Python, which conda may have removed since, or upgraded to a version with another folder.
+    if ! "$venv/bin/python3" -c 'import os, sysconfig; os.stat(sysconfig.get_path("purelib"))' 2>/dev/null; then rm -rf "$venv" && hash -r; fi
     [ ! -e "$installed" ] || return 0
     printf 'installing into %s: %s\n' "$venv" "$(grep -v '^#' "$1" | xargs)"
     # An interrupted pip leaves packages that look installed.

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import venv
 from pathlib import Path
 
 import pytest
@@ -55,3 +56,19 @@ def test_a_confined_mosquitto_without_a_replacement_is_a_named_skip(home: Path) 
     write_program(home / "mosquitto", CONFINED_MOSQUITTO)
     write_program(home / "apt-get", "exit 100")
     assert last_line(home, FIND_MOSQUITTO).startswith(f"skipped: tier: {home}/mosquitto cannot read a configuration file in {home}")
+
+
+@pytest.mark.parametrize(
+    ("change", "is_kept"),
+    [("true", True), ("ln -sf removed bin/python3", False), ("mv lib/python3.* lib/python3.0", False)],
+    ids=["the same Python", "a removed Python", "an upgraded Python"],
+)
+def test_a_virtual_environment_lasts_as_long_as_its_python(home: Path, change: str, is_kept: bool) -> None:
+    venv.create(home / "tools/venv", symlinks=True)
+    # The function keeps a new environment from being built, which would take seconds.
+    commands = f"""
+        (cd "$TIDEGATE_TOOLS/venv" && touch "installed-$(cksum </dev/null | cut -d ' ' -f 1)" && {change})
+        python3() {{ [ "$1" != -m ]; }}
+        if install_requirements /dev/null; then echo kept; fi
+    """
+    assert last_line(home, commands).startswith("kept" if is_kept else "installing")
