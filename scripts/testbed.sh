@@ -367,7 +367,7 @@ command_ports() {
 #   testbed.sh problems COMMAND
 #
 #   healthy [SECONDS]     upgrades, reloads, `empty` and `level` for an hour; fails on any problem
-#   everyday [SECONDS]    retired devices, typing errors, upgrades and rolling restarts for an hour; fails on any error
+#   everyday [SECONDS]    scaling, rolling restarts and wrong passwords for an hour; fails on any problem but a hint at refused clients
 #   incidents [NAME]...   fifteen incidents; fails unless the worst cause comes first, and is gone within 30 s of its repair
 #   screenshot [FILE]     writes docs/status-page.png
 command_problems() {
@@ -379,6 +379,7 @@ command_problems() {
             ;;
         *) describe problems >&2 && exit 2 ;;
     esac
+    need dnsmasq=dnsmasq-base || exit 2
     launch "problems.$1" "${@:2}"
 }
 

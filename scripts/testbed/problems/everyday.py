@@ -1,23 +1,26 @@
-"""Operates a healthy, quiet tier that has retired devices, typing errors and port scans. It passes if no instance ever reports an error.
+"""Operates a healthy, quiet tier that has wrong passwords and port scans. It passes if no problem ever blames a broker or an instance.
 
-Each round has an upgrade of all instances and a rolling restart. Hints are right here, and are only counted.
+Each round has a scale-out by DNS, a drained scale-in, a rolling restart of the brokers, a certificate renewal, an upgrade of all instances
+and their rolling restart. Hints at the refused clients are right here, and are only counted. Every other problem fails the test.
 """
 
 import argparse
 import asyncio
 import contextlib
 import itertools
+import ssl
 import sys
 import time
 from pathlib import Path
 
 from ..connection import Connection, Refused
+from ..instance import Instance
 from ..mqtt import Connect
-from ..process import SetupError
+from ..process import SetupError, until_ready
 from ..runs import run_all
 from ..stream import Transport, open_stream
 from .healthy import ROUND_S, Watch
-from .scene import Scene
+from .scene import POOL, STEADY_CLIENTS, Scene
 
 PASSWORD = "right"
 RETIRED_DEVICES, RETRY_INTERVAL_S = 8, 10
@@ -25,6 +28,12 @@ TYPING_ERRORS, TYPING_INTERVAL_S = 6, 45
 SCANNERS, SCAN_INTERVAL_S = 6, 15
 # So rare that the refused attempts outnumber the accepted ones for most of the time.
 GOOD_LOGIN_INTERVAL_S = 70
+# So often that it has failed many times in a row at every broker before the first scale-out.
+FORGOTTEN_INTERVAL_S = 0.5
+# They fill the fourth broker, so that the other three get only wrong passwords.
+NEW_DEVICES = STEADY_CLIENTS // 3
+# The level and the cause of the problems that are right.
+HINTS = {("warn", "clients_refused")}
 
 
 class Strangers:
@@ -37,12 +46,18 @@ class Strangers:
 
     def start(self) -> list[asyncio.Task[None]]:
         devices = [self._retired_device(number) for number in range(RETIRED_DEVICES)]
-        return [self._scene.spawn(each) for each in (*devices, self._typing_errors(), self._port_scans())]
+        return [self._scene.spawn(each) for each in (*devices, self._forgotten_device(), self._typing_errors(), self._port_scans())]
 
     async def _retired_device(self, number: int) -> None:
         while True:
             await self._try(f"retired-{number}", "old", f"127.9.1.{1 + number}")
             await asyncio.sleep(RETRY_INTERVAL_S)
+
+    async def _forgotten_device(self) -> None:
+        """Always comes to the first instance, because each instance judges the brokers by its own logins."""
+        while True:
+            await self._try("forgotten", "old", "127.9.4.1", self._scene.instances[0].host)
+            await asyncio.sleep(FORGOTTEN_INTERVAL_S)
 
     async def _typing_errors(self) -> None:
         """Many tools choose a new client id for each try."""
@@ -60,9 +75,10 @@ class Strangers:
                     stream.close()
             await asyncio.sleep(SCAN_INTERVAL_S)
 
-    async def _try(self, client_id: str, password: str, source: str) -> None:
+    async def _try(self, client_id: str, password: str, source: str, host: str | None = None) -> None:
+        host = host or next(self._hosts)
         try:
-            await Connection.open(await open_stream(next(self._hosts), Transport.TCP, source), Connect(client_id, password=password))
+            await Connection.open(await open_stream(host, Transport.TCP, source), Connect(client_id, password=password))
         except Refused:
             self.refusals += 1
         except OSError:
@@ -79,35 +95,113 @@ async def log_in_rarely(scene: Scene) -> None:
             connection.disconnect()
 
 
-async def operate(scene: Scene, watch: Watch, until: float) -> None:
-    """One round, which lasts until this time if its steps are fast enough. It is quiet before, between and after them."""
-    pause_s = max(1.0, (until - time.monotonic()) / 3)
-    for name, step in (("upgrade", scene.upgrade), ("restart", scene.restart)):
-        await asyncio.sleep(pause_s)
-        for index, instance in enumerate(scene.instances):
-            await step(index)
-            await scene.all_connected()
-            watch.log(f"{name} of {instance.name}; {watch.answers} answers so far, {watch.errors} errors")
-    await asyncio.sleep(until - time.monotonic())
+class Operator:
+    """The tasks of a day, done as the guide describes them."""
+
+    def __init__(self, scene: Scene) -> None:
+        self._scene = scene
+        self._command = scene.instances[0].command
+        # The index of the oldest broker in service.
+        self._oldest = 0
+        self._new_devices: list[asyncio.Task[None]] = []
+
+    async def play_round(self, watch: Watch, until: float) -> None:
+        """Lasts until this time if the steps are fast enough. It is quiet before, between and after them."""
+        steps = (self.scale_out, self.scale_in, self.restart_brokers, self.renew_certificate, self.upgrade, self.restart_instances)
+        for done, step in enumerate(steps):
+            await asyncio.sleep(max(1.0, (until - time.monotonic()) / (len(steps) + 1 - done)))
+            await step()
+            await self._scene.all_connected()
+            watch.log(f"{step.__name__}; {watch.answers} answers so far, {false_alarms(watch)} false alarms")
+        await asyncio.sleep(until - time.monotonic())
+
+    async def scale_out(self) -> None:
+        await self._scene.add_broker()
+        self._publish_brokers()
+        # The devices come before wrong passwords have limited the new broker to its even turn, or the others would get some, too.
+        await self._until_brokers_are_known(self._scene.instances[:1])
+        for number in range(NEW_DEVICES):
+            self._new_devices.append(self._scene.spawn(self._scene.stay(f"new-{number}", 0)))
+            await asyncio.sleep(0.05)
+
+    async def scale_in(self) -> None:
+        for device in self._new_devices:
+            device.cancel()
+        index = self._oldest
+        self._oldest += 1
+        await self._command("empty", self._scene.address(index))
+        # A container leaves DNS only when it has stopped.
+        await self._scene.brokers[index].stop()
+        self._publish_brokers()
+        await self._until_brokers_are_known(self._scene.instances)
+        await self._command("undrain", self._scene.address(index))
+
+    async def restart_brokers(self) -> None:
+        for index in range(self._oldest, len(self._scene.brokers)):
+            await self._command("empty", self._scene.address(index))
+            await self._scene.brokers[index].stop()
+            await self._until_brokers_are_known(self._scene.instances, stopped=index)
+            await self._scene.brokers[index].start()
+            await self._until_brokers_are_known(self._scene.instances)
+            await self._command("undrain", self._scene.address(index))
+            await self._scene.all_connected()
+        await self._command("level", POOL)
+
+    async def renew_certificate(self) -> None:
+        async def is_served(host: str) -> bool:
+            served = await asyncio.to_thread(ssl.get_server_certificate, (host, Transport.TLS.value), timeout=10)
+            return served in (self._scene.folder / "listener.pem").read_text()
+
+        await self._scene.issue_certificate()
+        for instance in self._scene.instances:
+            await until_ready(f"{instance.name} serves the new certificate", lambda: is_served(instance.host))
+
+    async def upgrade(self) -> None:
+        for index in range(len(self._scene.instances)):
+            await self._scene.upgrade(index)
+            await self._scene.all_connected()
+
+    async def restart_instances(self) -> None:
+        for index in range(len(self._scene.instances)):
+            await self._scene.restart(index)
+            await self._scene.all_connected()
+
+    def _publish_brokers(self) -> None:
+        self._scene.name_server.publish(self._scene.broker_hosts[self._oldest :])
+
+    async def _until_brokers_are_known(self, instances: list[Instance], stopped: int | None = None) -> None:
+        """Waits until these instances have exactly the brokers in service, and all but the stopped one are healthy."""
+        wanted = {self._scene.address(index): index != stopped for index in range(self._oldest, len(self._scene.brokers))}
+
+        async def agrees(instance: Instance) -> bool:
+            return {each["address"]: each["healthy"] for each in await instance.endpoints()} == wanted
+
+        for instance in instances:
+            await until_ready(f"{instance.name} has the brokers {wanted}", lambda: agrees(instance))
+
+
+def false_alarms(watch: Watch) -> int:
+    return sum(count for kind, count in watch.kinds.items() if kind not in HINTS)
 
 
 async def everyday(seconds: int, folder: Path) -> bool:
-    scene = Scene(folder, password=PASSWORD, visitors=0)
+    scene = Scene(folder, password=PASSWORD, visitors=0, has_dns=True)
+    operator = Operator(scene)
     async with scene.running():
         watch, strangers, start = Watch(scene), Strangers(scene), time.monotonic()
         tasks = [scene.spawn(watch.run()), scene.spawn(log_in_rarely(scene)), *strangers.start()]
         rounds = max(1, seconds // ROUND_S)
         for number in range(rounds):
-            await operate(scene, watch, start + seconds * (number + 1) / rounds)
+            await operator.play_round(watch, start + seconds * (number + 1) / rounds)
         for task in tasks:
             if task.done():
                 task.result()
         elapsed = time.monotonic() - start
     print(f"{elapsed:.0f} s, {rounds} rounds, {scene.connects} connects, {strangers.refusals} refused logins, {watch.answers} answers")
-    print(f"{watch.errors} errors and {watch.found.total() - watch.errors} hints in them")
+    print(f"{false_alarms(watch)} false alarms and {watch.found.total() - false_alarms(watch)} hints in them")
     if watch.answers < elapsed / 2 or strangers.refusals < elapsed / 2:
         raise SetupError("the instances were asked too rarely, or refused too few logins")
-    return not watch.errors
+    return not false_alarms(watch)
 
 
 def main() -> int:

@@ -26,7 +26,8 @@ class Watch:
 
     def __init__(self, scene: Scene) -> None:
         self.answers = 0
-        self.errors = 0
+        # The number of sightings for each level and cause.
+        self.kinds: collections.Counter[tuple[str, str]] = collections.Counter()
         self.found: collections.Counter[str] = collections.Counter()
         self._scene, self._start = scene, time.monotonic()
 
@@ -46,7 +47,7 @@ class Watch:
                 if key not in self.found:
                     self.log(f"PROBLEM: {problem}")
                 self.found[key] += 1
-                self.errors += problem["level"] == "error"
+                self.kinds[problem["level"], problem["cause"]] += 1
 
 
 async def operate(scene: Scene, watch: Watch, number: int, pause_s: float) -> None:

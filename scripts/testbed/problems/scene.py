@@ -15,6 +15,7 @@ from ..instance import ADMIN_PORT, GOSSIP_PORT, Instance, Json
 from ..mqtt import Connect, Message, Version
 from ..process import SETUP_TIMEOUT_S, SetupError, run, until, until_ready
 from ..stream import Transport, open_stream
+from . import dns
 
 POOL = "brokers"
 STEADY_CLIENTS, VISITORS = 90, 30
@@ -23,12 +24,14 @@ CONNACK_TIMEOUT_S = 30.0
 
 
 class Scene:
-    def __init__(self, folder: Path, password: str | None = None, visitors: int = VISITORS) -> None:
-        """With a `password`, the brokers refuse all clients that lack it."""
+    def __init__(self, folder: Path, password: str | None = None, visitors: int = VISITORS, *, has_dns: bool = False) -> None:
+        """With a `password`, the brokers refuse all clients that lack it. With `has_dns`, the instances discover the brokers."""
         self.folder, self._password, self._visitors = folder, password, visitors
-        settings = ["allow_anonymous false", f"password_file {folder / 'passwords'}"] if password else []
+        self._has_dns = has_dns
+        self.name_server = dns.NameServer(folder)
+        self._broker_settings = ["allow_anonymous false", f"password_file {folder / 'passwords'}"] if password else []
         self.broker_hosts = [f"127.40.2.{11 + index}" for index in range(3)]
-        self.brokers = [Broker([host], folder, settings) for host in self.broker_hosts]
+        self.brokers = [Broker([host], folder, self._broker_settings) for host in self.broker_hosts]
         self.instances = [Instance(f"lb-{1 + index}", f"127.40.1.{11 + index}", folder) for index in range(3)]
         # Further lines of the pool's table, for the next configuration that is written.
         self.pool_settings = ""
@@ -42,6 +45,8 @@ class Scene:
         try:
             await self._write_files()
             await asyncio.gather(*(broker.start() for broker in self.brokers))
+            if self._has_dns:
+                await self.name_server.start(self.broker_hosts)
             for index, binary in enumerate(binaries):
                 await self.start(index, binary)
             for instance in self.instances:
@@ -56,7 +61,7 @@ class Scene:
         finally:
             for task in self._tasks:
                 task.cancel()
-            for server in (*self.instances, *self.brokers):
+            for server in (*self.instances, *self.brokers, self.name_server):
                 server.kill()
 
     def address(self, broker: int) -> str:
@@ -97,6 +102,12 @@ class Scene:
         self.brokers[index] = Broker([self.broker_hosts[index]], self.folder, settings)
         await self.brokers[index].start()
 
+    async def add_broker(self) -> None:
+        """Starts a broker with a new address. The caller adds it to DNS."""
+        self.broker_hosts.append(f"127.40.2.{11 + len(self.brokers)}")
+        self.brokers.append(Broker(self.broker_hosts[-1:], self.folder, self._broker_settings))
+        await self.brokers[-1].start()
+
     async def all_connected(self) -> None:
         if not await until(lambda: len(self._connected) >= STEADY_CLIENTS, SETUP_TIMEOUT_S):
             raise SetupError(f"only {len(self._connected)} clients are connected")
@@ -108,6 +119,7 @@ class Scene:
         instance = self.instances[index]
         seeds = ", ".join(f'"{each.host}:{GOSSIP_PORT}"' for each in self.instances)
         endpoints = ", ".join(f'"{self.address(broker)}"' for broker in range(len(self.brokers)))
+        brokers = f'discover = "dns+a://{dns.NAME}:{Transport.TCP.value}"' if self._has_dns else f"endpoints = [{endpoints}]"
         instance.write_config(f"""\
 [instance]
 name = "{instance.name}"
@@ -119,6 +131,8 @@ bind = "{instance.host}:{ADMIN_PORT}"
 bind = "{instance.host}:{GOSSIP_PORT}"
 seeds = [{seeds}]
 keys_file = "{keys}"
+[dns]
+servers = ["{dns.HOST}:{dns.PORT}"]
 [log]
 access = "errors"
 [[listeners]]
@@ -127,7 +141,7 @@ bind = "{instance.host}:{Transport.TCP.value}"
 bind = "{instance.host}:{Transport.TLS.value}"
 tls = {{ cert = "listener.pem", key = "listener.pem" }}
 [pools.{POOL}]
-endpoints = [{endpoints}]
+{brokers}
 {self.pool_settings}
 """)
 
@@ -149,9 +163,11 @@ endpoints = [{endpoints}]
         while True:
             with contextlib.closing(await self.connect(client_id, instance, transport)) as connection:
                 self._connected.add(client_id)
-                async for _ in connection.messages():
-                    pass
-            self._connected.discard(client_id)
+                try:
+                    async for _ in connection.messages():
+                        pass
+                finally:
+                    self._connected.discard(client_id)
             await asyncio.sleep(1)
 
     async def _visit(self, number: int) -> None:
@@ -177,7 +193,12 @@ endpoints = [{endpoints}]
             (self.folder / name).write_text(base64.b64encode(os.urandom(32)).decode() + "\n")
         if self._password:
             await run("mosquitto_passwd", "-c", "-b", str(self.folder / "passwords"), "device", self._password)
-        pem = str(self.folder / "listener.pem")
+        await self.issue_certificate()
+
+    async def issue_certificate(self) -> None:
+        """Replaces the key and the certificate of all instances."""
+        pem = str(self.folder / "listener.new")
         key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", pem]
         names = ["-subj", "/CN=testbed", "-addext", "subjectAltName=DNS:testbed", "-addext", "basicConstraints=CA:FALSE"]
         await run("openssl", "req", "-x509", *key, *names, "-days", "90", "-out", pem)
+        os.rename(pem, self.folder / "listener.pem")
