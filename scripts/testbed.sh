@@ -368,7 +368,7 @@ command_ports() {
 #
 #   healthy [SECONDS]     upgrades, reloads, `empty` and `level` for an hour; fails on any problem
 #   everyday [SECONDS]    scaling, rolling restarts and wrong passwords for an hour; fails on any problem but a hint at refused clients
-#   incidents [NAME]...   fifteen incidents; fails unless the worst cause comes first, and is gone within 30 s of its repair
+#   incidents [NAME]...   sixteen incidents; fails unless the worst cause comes first, and is gone within 30 s of its repair
 #   screenshot [FILE]     writes docs/status-page.png
 command_problems() {
     case ${1:-} in

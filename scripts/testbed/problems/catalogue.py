@@ -25,10 +25,11 @@ class Fault:
     words: str
     is_error: bool
     during: Callable[[Scene], contextlib.AbstractAsyncContextManager[None]]
+    needs_dns: bool
 
 
-def fault(words: str, *, is_error: bool) -> Callable[[Callable[[Scene], AsyncIterator[None]]], Fault]:
-    return lambda steps: Fault(steps.__name__.replace("_", "-"), words, is_error, contextlib.asynccontextmanager(steps))
+def fault(words: str, *, is_error: bool, needs_dns: bool = False) -> Callable[[Callable[[Scene], AsyncIterator[None]]], Fault]:
+    return lambda steps: Fault(steps.__name__.replace("_", "-"), words, is_error, contextlib.asynccontextmanager(steps), needs_dns)
 
 
 @fault(r"broker 127\.40\.2\.11:1883 is down", is_error=True)
@@ -53,6 +54,18 @@ async def all_brokers_dead(scene: Scene) -> AsyncIterator[None]:
         broker.kill()
     yield
     await asyncio.gather(*(broker.start() for broker in scene.brokers))
+
+
+@fault(r"2 brokers have lost their clients and left DNS", is_error=False, needs_dns=True)
+async def crashed_brokers_leave_dns(scene: Scene) -> AsyncIterator[None]:
+    """As in Docker and Kubernetes, where their replacements get other addresses."""
+    for broker in scene.brokers[:2]:
+        broker.kill()
+    scene.name_server.publish(scene.broker_hosts[2:])
+    yield
+    for _ in range(2):
+        await scene.add_broker()
+    scene.name_server.publish(scene.broker_hosts[2:])
 
 
 @fault(r"(the brokers of pool brokers refuse|broker \S+ refuses) all logins", is_error=True)
@@ -161,6 +174,7 @@ INCIDENTS: list[tuple[Fault, ...]] = [
     (dead_broker,),
     (hung_broker,),
     (all_brokers_dead,),
+    (crashed_brokers_leave_dns,),
     (logins_refused,),
     (slow_broker,),
     (dead_instance,),

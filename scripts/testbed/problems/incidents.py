@@ -78,7 +78,8 @@ async def until_gone(scene: Scene, page: Page) -> float | None:
 
 
 async def play(pictures: Path | None, released: str | None, name: str, folder: Path) -> bool:
-    scene, faults = Scene(folder), CASES.get(name, MANY)
+    faults = CASES.get(name, MANY)
+    scene = Scene(folder, has_dns=any(fault.needs_dns for fault in faults))
     async with scene.running((None, released, None)), blank_page(folder) as page:
         scene.spawn(send_garbage(scene))
         await page.goto(status_url(scene.instances[0].host))
