@@ -319,6 +319,7 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
             was_never_up: view.first_up_at.is_none(),
             for_s: seconds_since(view.since),
             priority: view.target.priority,
+            is_elsewhere: report.is_elsewhere,
             is_drained: view.drain,
             is_full: max.is_some_and(|max| report.cluster >= max.into()),
             is_silent,

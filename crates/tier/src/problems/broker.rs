@@ -171,7 +171,7 @@ impl<'b> TierBroker<'b> {
     pub(super) fn vanished(&'b self) -> Option<BrokerFault<'b>> {
         self.fault(|view| {
             let is_in_use = view.state == Some(EndpointState::Vanished) && view.connections > 0;
-            is_in_use.then(|| view.why.clone())
+            (is_in_use && !view.is_elsewhere).then(|| view.why.clone())
         })
     }
 }

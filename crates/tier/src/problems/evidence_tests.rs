@@ -331,3 +331,15 @@ fn clients_that_were_refused_just_once_may_only_be_renewing_their_tokens() {
         assert_eq!(!diagnose(&tier).is_empty(), is_problem);
     }
 }
+
+#[test]
+fn a_new_broker_has_not_left_the_pool_for_an_instance_whose_dns_answer_is_older() {
+    for is_elsewhere in [false, true] {
+        let mut tier = healthy();
+        brokers(&mut tier[..1], &[0], |broker| {
+            broker.state = Some(Vanished);
+            broker.is_elsewhere = is_elsewhere;
+        });
+        assert_eq!(diagnose(&tier).is_empty(), is_elsewhere);
+    }
+}

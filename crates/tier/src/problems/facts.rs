@@ -94,6 +94,8 @@ pub struct BrokerCondition {
     pub for_s: u64,
     /// Higher for a backup.
     pub priority: u16,
+    /// The member knows it only from the counts of others, whose DNS answers may be newer.
+    pub is_elsewhere: bool,
     /// An operator drains it.
     pub is_drained: bool,
     /// It is at `max_connections`.
