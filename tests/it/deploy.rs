@@ -270,7 +270,7 @@ fn a_package_says_what_to_do_when_the_running_version_stays() {
         install_program(&text, &bin.join(name));
     }
     let script =
-        read("deploy/debian/postinst").replace("/run/", &format!("{}/", folder.path().display()));
+        read("deploy/debian/postinst").replace("/run/", &format!("'{}'/", folder.path().display()));
     let configure = || {
         let output = Command::new("/bin/sh")
             .args(["-c", &script, "postinst", "configure", "0.1.0"])
