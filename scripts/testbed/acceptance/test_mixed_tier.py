@@ -1,6 +1,7 @@
 """A tier of three goes from the release in RELEASED to this one and back, one instance at a time: by restarts, and by takeovers."""
 
 import asyncio
+import contextlib
 import itertools
 import math
 import operator
@@ -15,7 +16,7 @@ import pytest
 from ..crowd import Crowd
 from ..fake_broker import FakeBroker
 from ..instance import ADMIN_PORT, Instance, binary, http_get
-from ..mqtt import Version
+from ..mqtt import Connect, Version, connect
 from ..process import call, run
 from ..script import ClientKind, Layout
 from ..site import Site
@@ -261,13 +262,36 @@ async def give_orders(site, number):
     await site.tier.command("weight", address, "2")
     await site.tier.command("max", address, "1000")
     await site.tier.command("drain", address)
-    await site.tier.command("ban", f"192.0.2.{number + 1}")
+    await site.tier.command("ban", f"192.0.2.{number + 1}" if number else BANNED)
 
     def are_complete(found):
         expected = (3 * (number + 1), number + 1, (True, 2, 1000))
         return all((len(orders), len(bans), effects[address]) == expected for orders, bans, effects in found)
 
     return await eventually(lambda: stored_orders(site), are_complete)
+
+
+BANNED = "127.3.4.1"
+
+
+async def knock(host, answers):
+    """Logs in from a banned address again and again, and collects what comes back."""
+    while True:
+        answer = b""
+        with contextlib.suppress(OSError), contextlib.closing(await Target(host, source=BANNED).open()) as stream:
+            stream.write(connect(Connect("banned")))
+            answer = await stream.read(4)
+        answers.append(answer)
+        await asyncio.sleep(0.01)
+
+
+async def watch_problems(member, texts):
+    while True:
+        # A request can meet the moment of the takeover.
+        with contextlib.suppress(OSError):
+            problems = (await member.get("problems?tier"))["problems"]
+            texts.update(each["text"] for each in problems if each["cause"] != "clients_refused")
+        await asyncio.sleep(0.5)
 
 
 @pytest.mark.timed
@@ -290,6 +314,11 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
         for number, (way, next_binary) in enumerate((("upgraded", binary()), ("rolled back", released))):
             orders = await give_orders(site, number)
             site.tier.binary = next_binary
+            answers, problems = [], set()
+            watchers = [asyncio.create_task(watch_problems(member, problems)) for member in site.tier.instances]
+            # Up to 0.4.0, a new process accepts clients before its bans are in force.
+            if next_binary != released:
+                watchers += [asyncio.create_task(knock(member.host, answers)) for member in site.tier.instances]
             for instance, member in enumerate(site.tier.instances):
                 old, old_history, old_events = member.process, await history(member), await events(member)
                 await site.tier.upgrade(instance)
@@ -305,7 +334,11 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
                 await site.all_connected()
             # A will that was not cancelled appears only now.
             await asyncio.sleep(DEFAULT_HOLD_S + 2)
+            for watcher in watchers:
+                assert watcher.cancel(), watcher.exception()
             harm = {
+                f"banned logins answered, of {len(answers)}": sum(map(bool, answers)),
+                "problems": sorted(problems),
                 "plain clients cut": sum(len(client.attempts) > 1 or client.broker is None for client in plain),
                 "failed connects": sum(not attempt.is_accepted for attempt in site.ledger.attempts),
                 "wills": len(site.ledger.wills),
