@@ -140,6 +140,7 @@ impl MoveBrake {
         }
         self.denied += usize::from(stage == ComebackStage::Denied);
         let was_denied = before == Some(ComebackStage::Denied);
+        // A job that has to run has stopped counting this client at its denial.
         let was_dropped = was_denied && !self.cause.is_optional();
         self.under_way += usize::from(was_dropped);
         // Only once, or a few devices that are refused in a loop would fill the sample.

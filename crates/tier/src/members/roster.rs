@@ -143,7 +143,7 @@ pub struct SeedRoster {
     looked_up_at: Option<Instant>,
     /// The members whose address DNS has listed at some time.
     named_by_dns: BTreeSet<Arc<str>>,
-    /// The same for any seed. A member that never was one may only be cut off, so commands wait for it.
+    /// The members that any seed has listed. Others may only be cut off, so commands wait for them.
     once_listed: BTreeSet<Arc<str>>,
     dismissed: BTreeSet<Arc<str>>,
     edition: u64,
@@ -254,10 +254,11 @@ impl SeedRoster {
         }
         let is_replaced = view.counting().any(|other| other.addr == member.addr);
         let is_fresh = self.looked_up_at >= Some(member.since);
-        let is_struck_off = self.dismissed.contains(&member.id)
-            && self.once_listed.contains(&member.id)
-            // Without any address, a name that replaces them has not been resolved yet.
-&& !self.seeds.is_empty() && !self.seeds.contains_key(&member.addr);
+        // Without any address, a name that replaces the seeds has not been resolved yet.
+        let is_unlisted = !self.seeds.is_empty() && !self.seeds.contains_key(&member.addr);
+        let is_struck_off = is_unlisted
+            && self.dismissed.contains(&member.id)
+            && self.once_listed.contains(&member.id);
         let has_left_dns = self.named_by_dns.contains(&member.id) && is_fresh;
         is_replaced || (is_struck_off || has_left_dns) && !self.is_listed(&member.id)
     }
