@@ -34,6 +34,12 @@ const FIRST_CLIENTS_POLLS_MAX: u32 = 60;
 /// 10 s, for a denied client to get a new token and try again.
 const RETRY_POLLS_MAX: u32 = 40;
 
+/// Polls that lack an answer. They are few, because each can take until its deadline.
+const GAPS_MAX: u32 = 3;
+
+const NOT_BACK: &str = "the first clients have not got in again yet, or have changed their ids";
+const UNANSWERED: &str = "an instance has not answered whether its first clients got in again";
+
 /// Which pool, and how fast.
 #[derive(Debug, Args)]
 pub(super) struct LevelArgs {
@@ -188,13 +194,30 @@ fn await_first_clients(
     if pools.is_empty() {
         return Ok(());
     }
-    let mut failure = None;
-    let mut failing_polls = 0;
-    for poll in 0.. {
-        let ClosingView { mut jobs, members, .. } = client.closing().unwrap_or_default();
-        jobs.retain(|job| {
+    let warning = follow(|poll| {
+        if poll > 0 {
+            std::thread::park_timeout(POLL_INTERVAL);
+        }
+        let mut view = client.closing().unwrap_or_default();
+        view.jobs.retain(|job| {
             job.cause == cause.label() && job.pool.as_ref().is_some_and(|pool| pools.contains(pool))
         });
+        view
+    })?;
+    if let Some(warning) = warning {
+        eprint_line(&format!(
+            "warning: {warning}; the run goes on, and `tidegate status` shows it"
+        ));
+    }
+    Ok(())
+}
+
+/// Polls the jobs of a run until its first clients are in. Returns a warning if that stays unknown.
+fn follow(mut query: impl FnMut(u32) -> ClosingView) -> anyhow::Result<Option<&'static str>> {
+    let mut failure = None;
+    let (mut failing_polls, mut gaps) = (0, 0);
+    for poll in 0.. {
+        let ClosingView { jobs, members, .. } = query(poll);
         // A query that fails in whole or in part does not show that a failure is over.
         let has_gaps = members.is_empty()
             || members.iter().any(|one| !one.answered && one.state == MemberState::Alive.label());
@@ -207,16 +230,18 @@ fn await_first_clients(
                 plain(&failure)
             );
         } else if !jobs.iter().any(|job| job.awaits_first_clients) {
-            return Ok(());
+            if !has_gaps {
+                return Ok(None);
+            }
+            gaps += 1;
+            if gaps == GAPS_MAX {
+                return Ok(Some(UNANSWERED));
+            }
         } else if poll >= FIRST_CLIENTS_POLLS_MAX {
             break;
         }
-        std::thread::park_timeout(POLL_INTERVAL);
     }
-    eprint_line(
-        "warning: the first clients have not got in again yet, or have changed their ids; the run goes on, and `tidegate status` shows it",
-    );
-    Ok(())
+    Ok(Some(NOT_BACK))
 }
 
 /// A run with few clients has closed them all before it can pause, so its clients count as well.
@@ -257,6 +282,31 @@ fn report(admin: &AdminArgs, responses: &[Value], lines: &str) -> anyhow::Result
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_answer_of_all_instances_shows_that_the_first_clients_are_in() {
+        let view = |jobs, answered| json!({ "jobs": jobs, "members": [{ "state": "alive", "answered": answered }] });
+        let job =
+            |unserved| json!([{ "closed": 3, "unserved": unserved, "awaits_first_clients": true }]);
+        let (waiting, denied) = (view(job(0), true), view(job(3), true));
+        let (done, partial, failed) = (view(json!([]), true), view(json!([]), false), json!({}));
+        for (first, later, outcome) in [
+            (&waiting, &done, Ok(None)),
+            (&waiting, &waiting, Ok(Some(NOT_BACK))),
+            (&waiting, &partial, Ok(Some(UNANSWERED))),
+            (&waiting, &failed, Ok(Some(UNANSWERED))),
+            (&partial, &done, Ok(None)),
+            (&failed, &denied, Err(())),
+            (&denied, &done, Ok(None)),
+            (&denied, &partial, Err(())),
+            (&denied, &failed, Err(())),
+        ] {
+            let query = |poll| {
+                serde_json::from_value(if poll == 0 { first } else { later }.clone()).unwrap()
+            };
+            assert_eq!(follow(query).map_err(drop), outcome, "{first}, then {later}");
+        }
+    }
 
     #[test]
     fn a_small_run_fails_if_three_of_its_clients_do_or_all() {
