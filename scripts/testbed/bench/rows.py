@@ -14,8 +14,7 @@ MESSAGE_BUFFERS = {"haproxy": "16384", "nginx": "16k"}
 IDLE_BUFFERS = {"haproxy": "16384", "nginx": "4k"}
 BULK_BUFFERS = {"haproxy": "65536", "nginx": "64k"}
 
-# The idle clients beside which connects are measured. Nearly empty brokers always look uneven, so the members of a tier keep making claims,
-# as they otherwise do only at the start of a storm. Each client takes two of a process's 20 000 descriptors.
+# The idle clients beside which connects are measured, as in a running fleet. Each takes two of a process's 20 000 descriptors.
 CONNECTED = 9000
 
 TIDEGATES = ("tidegate", "tidegate-b", "installed")
