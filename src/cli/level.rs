@@ -34,7 +34,7 @@ const FIRST_CLIENTS_POLLS_MAX: u32 = 60;
 /// 10 s, for a denied client to get a new token and try again.
 const RETRY_POLLS_MAX: u32 = 40;
 
-/// Polls that lack an answer. They are few, because each can take until its deadline.
+/// Polls in a row that lack an answer. They are few, because each can take until its deadline.
 const GAPS_MAX: u32 = 3;
 
 const NOT_BACK: &str = "the first clients have not got in again yet, or have changed their ids";
@@ -93,7 +93,7 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
         }
         report(&admin, &responses, &lines)?;
         conclude(&client, &members, args.dry_run)?;
-        return await_first_clients(&client, JobCause::Rules, &started);
+        return await_first_clients(&client, JobCause::Rules, &started, &members);
     }
     let (count, mut obstacles) = (pools.len(), 0);
     for mut sent in pools {
@@ -122,7 +122,7 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
     }
     report(&admin, &responses, &lines)?;
     conclude(&client, &members, args.dry_run)?;
-    await_first_clients(&client, JobCause::Level, &started)?;
+    await_first_clients(&client, JobCause::Level, &started, &members)?;
     // The policy of some pools never allows levelling.
     anyhow::ensure!(obstacles == 0 || obstacles < count, "no pool can be levelled now");
     Ok(())
@@ -190,11 +190,12 @@ fn await_first_clients(
     client: &Client,
     cause: JobCause,
     pools: &BTreeSet<String>,
+    counts: &[MemberCountView],
 ) -> anyhow::Result<()> {
     if pools.is_empty() {
         return Ok(());
     }
-    let warning = follow(|poll| {
+    let warning = follow(counts, |poll| {
         if poll > 0 {
             std::thread::park_timeout(POLL_INTERVAL);
         }
@@ -205,15 +206,16 @@ fn await_first_clients(
         view
     })?;
     if let Some(warning) = warning {
-        eprint_line(&format!(
-            "warning: {warning}; the run goes on, and `tidegate status` shows it"
-        ));
+        eprint_line(&format!("warning: {warning}; `tidegate status` shows how the run goes on"));
     }
     Ok(())
 }
 
 /// Polls the jobs of a run until its first clients are in. Returns a warning if that stays unknown.
-fn follow(mut query: impl FnMut(u32) -> ClosingView) -> anyhow::Result<Option<&'static str>> {
+fn follow(
+    counts: &[MemberCountView],
+    mut query: impl FnMut(u32) -> ClosingView,
+) -> anyhow::Result<Option<&'static str>> {
     let mut failure = None;
     let (mut failing_polls, mut gaps) = (0, 0);
     for poll in 0.. {
@@ -221,21 +223,27 @@ fn follow(mut query: impl FnMut(u32) -> ClosingView) -> anyhow::Result<Option<&'
         // A query that fails in whole or in part does not show that a failure is over.
         let has_gaps = members.is_empty()
             || members.iter().any(|one| !one.answered && one.state == MemberState::Alive.label());
-        failure = failure_of(&jobs).or_else(|| failure.filter(|_| has_gaps));
+        let reported = failure_of(&jobs);
+        let is_known = reported.is_some() || !has_gaps;
+        gaps = if is_known { 0 } else { gaps + 1 };
+        if is_known {
+            failure = reported;
+        }
         failing_polls = if failure.is_some() { failing_polls + 1 } else { 0 };
         if let Some(failure) = &failure {
             anyhow::ensure!(
-                failing_polls <= RETRY_POLLS_MAX,
+                failing_polls <= RETRY_POLLS_MAX && gaps < GAPS_MAX,
                 "{}. `tidegate why CLIENT` shows the cause; correct it and run this command again, or call the move off (docs/operations.md#automatic-pause)",
                 plain(&failure)
             );
         } else if !jobs.iter().any(|job| job.awaits_first_clients) {
-            if !has_gaps {
-                return Ok(None);
-            }
-            gaps += 1;
-            if gaps == GAPS_MAX {
-                return Ok(Some(UNANSWERED));
+            // Also a member that has been lost since it closed its clients.
+            let is_missing = |count: &MemberCountView| {
+                count.connections > 0
+                    && !members.iter().any(|one| one.answered && one.member == count.member)
+            };
+            if is_known || gaps >= GAPS_MAX {
+                return Ok(counts.iter().any(is_missing).then_some(UNANSWERED));
             }
         } else if poll >= FIRST_CLIENTS_POLLS_MAX {
             break;
@@ -285,7 +293,9 @@ mod tests {
 
     #[test]
     fn only_an_answer_of_all_instances_shows_that_the_first_clients_are_in() {
-        let view = |jobs, answered| json!({ "jobs": jobs, "members": [{ "state": "alive", "answered": answered }] });
+        let counts = [MemberCountView { member: "a".into(), answered: true, connections: 3 }];
+        let view = |jobs, answered| json!({ "jobs": jobs, "members": [{ "member": "a", "state": "alive", "answered": answered }] });
+        let lost = json!({ "members": [{ "member": "a", "state": "lost" }] });
         let job =
             |unserved| json!([{ "closed": 3, "unserved": unserved, "awaits_first_clients": true }]);
         let (waiting, denied) = (view(job(0), true), view(job(3), true));
@@ -295,6 +305,7 @@ mod tests {
             (&waiting, &waiting, Ok(Some(NOT_BACK))),
             (&waiting, &partial, Ok(Some(UNANSWERED))),
             (&waiting, &failed, Ok(Some(UNANSWERED))),
+            (&waiting, &lost, Ok(Some(UNANSWERED))),
             (&partial, &done, Ok(None)),
             (&failed, &denied, Err(())),
             (&denied, &done, Ok(None)),
@@ -302,9 +313,10 @@ mod tests {
             (&denied, &failed, Err(())),
         ] {
             let query = |poll| {
+                assert!(later != &failed || poll <= GAPS_MAX, "it waits for too many deadlines");
                 serde_json::from_value(if poll == 0 { first } else { later }.clone()).unwrap()
             };
-            assert_eq!(follow(query).map_err(drop), outcome, "{first}, then {later}");
+            assert_eq!(follow(&counts, query).map_err(drop), outcome, "{first}, then {later}");
         }
     }
 
