@@ -240,5 +240,30 @@ def _strangers() -> Iterator[tuple[str, Arrangement]]:
             yield f"the {name} of {what} intermediate is outside the root's constraint", partial(_intermediate_outside, *fields, listed)
 
 
+def _root_of_version_1_rolled_over() -> Chain:
+    chain = _root_rolled_over(0)
+    chain.root.version = 1
+    return chain
+
+
+def _device_of_version_1_below_twins() -> Chain:
+    chain = _renewed(2, "root", VALID, False, True)
+    chain.device.version, chain.device.issuer, chain.sent = 1, chain.root, []
+    return chain
+
+
+def _beside_malformed_root() -> Chain:
+    chain = ordinary(1)
+    chain.listed.append(authority("Old Root"))
+    chain.listed[-1].put(basic_constraints(True), basic_constraints(True))
+    return chain
+
+
+# The seeds do not draw from these, because they reach such chains through deviations.
+COMBINATIONS = {
+    "a root of version 1 signs its new key": _root_of_version_1_rolled_over,
+    "a device of version 1, and two roots of one name": _device_of_version_1_below_twins,
+    "another listed root has basicConstraints twice": _beside_malformed_root,
+}
 SHARINGS = dict(_sharings())
 GROUPS = [SHARINGS, dict(_forgeries()), dict(_path_lengths()), dict(_renewals()), dict(_strangers())]

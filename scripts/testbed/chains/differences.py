@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from . import der
 from .chain import AuthorityId, Certificate, Chain
 from .extensions import Id, basic_constraints, netscape_type
 
@@ -58,6 +59,10 @@ def _unlist_unverifiable_issuers(chain: Chain) -> None:
 def _match_key_identifiers(chain: Chain) -> None:
     for certificate in chain.path:
         certificate.has_key_id, certificate.authority_id = True, AuthorityId.KEY
+    # Version 1 has no identifiers, by which OpenSSL tells two CAs of one name apart. These extensions say the same in version 3.
+    for certificate, extensions in ((chain.device, []), (chain.root, [basic_constraints(True)])):
+        if certificate.version == 1 and chain.device.issuer:
+            certificate.version, certificate.extensions = 3, extensions
 
 
 def _rename_device(chain: Chain) -> None:
@@ -115,12 +120,18 @@ def _has_root_without_ca_flag(chain: Chain) -> bool:
     return chain.root is not chain.device and chain.root.version == 3 and is_unmarked
 
 
+def _lists_malformed_ca_among_others(chain: Chain) -> bool:
+    read = (Id.BASIC_CONSTRAINTS, Id.KEY_USAGE, Id.EXTENDED_KEY_USAGE, Id.ALT_NAME, Id.NAME_CONSTRAINTS, Id.CRL_POINTS)
+    values = [[each.value for each in ca.extensions if each.id == wanted] for ca in chain.listed if ca.version == 3 for wanted in read]
+    return len(chain.listed) > 1 and any(len(each) > 1 or der.NULL in each for each in values)
+
+
 # These two need no repair. verdict.py asks OpenSSL in another way for them.
 PARTIAL_CHAIN = Difference(TESTING, "has an intermediate without its root")
 OTHER_PATH = Difference(TESTING, "One valid path is enough")
 
 TOLERANCES = (
-    Tolerance(TESTING, "the key identifiers in its chain do not match", _match_key_identifiers),
+    Tolerance(TESTING, "the key identifiers in its chain are missing or do not match", _match_key_identifiers),
     Tolerance(TESTING, "has the same name as its CA", _rename_device),
     Tolerance(TESTING, "an extension that tidegate does not use", _drop_unused_extensions),
     Tolerance(TESTING, "revokes the root's own serial number", _pardon_root),
@@ -140,6 +151,7 @@ LIMITS = (
     Limit("limitations.md", "a certificate of X.509 v2", _below_root(lambda each: each.version == 2)),
     Limit("limitations.md", "a date before 1970", _below_root(lambda each: each.years[0] < 1970)),
     Limit("limitations.md", "a listed device's own signature is invalid or made with SHA-1", _has_bad_self_signature),
+    Limit("limitations.md", "has a repeated or malformed standard extension", _lists_malformed_ca_among_others),
     Limit("limitations.md", "only its `nsCertType` marks it as a CA", _has_root_without_ca_flag, is_new=True),
 )
 

@@ -36,7 +36,7 @@ PLACES = (
 
 
 def named() -> Iterator[Chain]:
-    for group in arrangements.GROUPS:
+    for group in (*arrangements.GROUPS, arrangements.COMBINATIONS):
         for name, arrangement in group.items():
             yield replace(arrangement(), name=name)
     for name, arrangement in arrangements.SHARINGS.items():
