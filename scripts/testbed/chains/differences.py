@@ -38,6 +38,8 @@ class Limit(Difference):
     applies: Callable[[Chain], bool]
     # An earlier release has served such chains, and this one refuses them on purpose.
     is_new: bool = False
+    # How tidegate's refusal has to begin, so that another one cannot hide behind this limit.
+    cause: str = ""
 
 
 def _has_unusual_signature(certificate: Certificate) -> bool:
@@ -151,7 +153,7 @@ LIMITS = (
     Limit("limitations.md", "a certificate of X.509 v2", _below_root(lambda each: each.version == 2)),
     Limit("limitations.md", "a date before 1970", _below_root(lambda each: each.years[0] < 1970)),
     Limit("limitations.md", "a listed device's own signature is invalid or made with SHA-1", _has_bad_self_signature),
-    Limit("limitations.md", "has a repeated or malformed standard extension", _lists_malformed_ca_among_others),
+    Limit("limitations.md", "has a repeated or malformed standard extension", _lists_malformed_ca_among_others, cause="does not start"),
     Limit("limitations.md", "only its `nsCertType` marks it as a CA", _has_root_without_ca_flag, is_new=True),
 )
 

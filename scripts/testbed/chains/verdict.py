@@ -39,13 +39,14 @@ def fault(result: Result) -> Fault | None:
 
 def difference(result: Result, pki: Pki) -> Difference | None:
     """Returns the known difference that excuses its fault."""
+    limits = (limit for limit in LIMITS if limit.applies(result.chain) and result.tidegate.cause.startswith(limit.cause))
     match fault(result):
         case Fault.GETS_IN:
             return _tolerance(result.chain, pki)
         case Fault.REFUSED:
-            return next((limit for limit in LIMITS if limit.applies(result.chain)), None)
+            return next(limits, None)
         case Fault.LOST:
-            return next((limit for limit in LIMITS if limit.is_new and limit.applies(result.chain)), None)
+            return next((limit for limit in limits if limit.is_new), None)
     return None
 
 
