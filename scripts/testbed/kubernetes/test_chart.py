@@ -117,12 +117,18 @@ async def test_a_pod_that_was_deleted_by_force_is_no_lasting_error(site):
     # Its clients were cut, and their wills are true.
     assert (await site.harm("deleted by force"))["absent"] == 0
 
-    # The new pod is ready, so the others have long noticed the loss.
+    # A loss is no problem in its first seconds either, so only the members show whether the pod has left DNS.
     async def is_replaced():
+        answers = [await site.query("members", pod=pod) for pod in await site.pod_names()]
+        rows = [member for answer in answers for member in answer["members"] if member["id"] == victim]
+        return bool(rows) and all(row["removed"] and not row["unreplaced"] for row in rows)
+
+    async def has_no_loss():
         answers = [await site.problems(pod, token) for pod in await site.pods()]
         return all(problems is not None and all(found["cause"] != "instance_lost" for found in problems) for problems in answers)
 
     await eventually("each instance takes the new pod for the replacement", is_replaced, interval_s=1)
+    await eventually("no instance reports the loss", has_no_loss, interval_s=1)
     print(f"\n  no problem {time.monotonic() - began:.0f} s after the deletion", end=" ")
     async with site.without_errors():
         await site.command("reload", "--all")
