@@ -41,8 +41,8 @@ PLAN = Plan(
     ],
     one_by_one=[
         *("acceptance", "timed", "demo", "lookups", "properties", "training"),
-        *("compare", "closes", "separate", "fairness", "storm", "scale", "distance", "ports", "arm64"),
-        # Last, because the background does not give way to containers, and disturbs the microseconds that `flood` measures.
-        *("containers", "compose", "memory", "flood"),
+        *("compare", "closes", "separate", "fairness", "storm", "scale", "distance", "arm64"),
+        # Last, because the background does not give way to containers, and disturbs the microseconds that `ports` and `flood` measure.
+        *("containers", "compose", "memory", "ports", "flood"),
     ],
 )
