@@ -6,7 +6,7 @@ use crate::health::slowness::ShareFactor;
 use crate::orders::Override;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tidegate_wire::mqtt::code_description;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,12 +17,12 @@ pub enum PoolEvent {
     Resolved(Vec<Target>),
     /// The result of one active probe.
     Probed(EndpointId, ProbeResult),
-    /// An attempt to connect a client failed; the client is set if it has an id. Successes are counted in the picker, without an event.
-    ConnectFailed(EndpointId, ConnectFailure, Option<ClientKey>),
-    /// The same for an attempt from before the endpoint's trial. It counts only if reports of others, and no ejection, led to the trial.
-    ConnectFailedLate(EndpointId, ConnectFailure, Option<ClientKey>),
-    /// An attempt failed, perhaps because of the client, which no other endpoint accepted. Only reported, not held against the endpoint.
-    ConnectSuspected(EndpointId, ConnectFailure),
+    /// An attempt that started at this time has failed; the client is set if it has an id. Successes are counted in the picker, without an
+    /// event.
+    ConnectFailed(EndpointId, ConnectFailure, Instant, Option<ClientKey>),
+    /// The same, but perhaps because of the client, which no other endpoint accepted. Only reported, not held against the endpoint.
+    /// An overdue attempt that is still open has the current time.
+    ConnectSuspected(EndpointId, ConnectFailure, Instant),
     /// An attempt succeeded on an endpoint in its half-open trial.
     TrialPassed(EndpointId),
     /// The endpoint has answered or reset an attempt that its client had left for lack of an answer.

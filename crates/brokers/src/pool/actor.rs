@@ -77,7 +77,8 @@ impl Actor {
                     has_changed |= self.state.probed(id, result, tidegate_runtime::clock::now());
                 }
                 PoolEvent::ProbedByPeers(id, result) => {
-                    has_changed |= self.state.probed_by_peers(id, result);
+                    has_changed |=
+                        self.state.probed_by_peers(id, result, tidegate_runtime::clock::now());
                 }
                 event => {
                     // This evaluates the whole pool.

@@ -167,7 +167,9 @@ impl Slot {
     /// The same for a wait that takes the place of a retry. It is reported as a failure, but does not count against the endpoint.
     pub fn record_overdue(&self) {
         self.count_overdue();
-        let event = PoolEvent::ConnectSuspected(self.endpoint(), ConnectFailure::ConnackTimeout);
+        // The attempt is still open, so no ejection makes it outdated.
+        let event =
+            PoolEvent::ConnectSuspected(self.endpoint(), ConnectFailure::ConnackTimeout, now());
         self.pool.send_event(event);
     }
 
@@ -200,32 +202,38 @@ impl Slot {
         self
     }
 
-    /// The attempt failed. After [`Slot::established`] this is not a failure, but the end of the connection.
-    pub fn failed(self, failure: ConnectFailure) {
-        if let Some(suspicion) = self.suspected(failure) {
+    /// The attempt failed at once, because of the endpoint.
+    #[cfg(test)]
+    pub(super) fn failed(self, failure: ConnectFailure) {
+        if let Some(suspicion) = self.suspected(failure, tokio::time::Instant::now()) {
             suspicion.confirm();
         }
     }
 
-    /// The attempt failed, possibly because of the client. The slot is released at once, but only [`Suspicion::confirm`] counts the failure
-    /// against the endpoint.
-    pub fn suspected(self, failure: ConnectFailure) -> Option<Suspicion> {
-        let mut suspicion = self.refused(failure)?;
+    /// The attempt from `started` failed, possibly because of the client. The slot is released at once, but only [`Suspicion::confirm`]
+    /// counts the failure against the endpoint. After [`Slot::established`] this is not a failure, but the end of the connection.
+    pub fn suspected(
+        self,
+        failure: ConnectFailure,
+        started: tokio::time::Instant,
+    ) -> Option<Suspicion> {
+        let mut suspicion = self.refused(failure, started)?;
         suspicion.report();
         Some(suspicion)
     }
 
     /// The broker has probably refused this one client. Unless [`Suspicion::confirm`] is called, that is no failure of the endpoint at all.
-    pub fn refused(mut self, failure: ConnectFailure) -> Option<Suspicion> {
+    pub fn refused(
+        mut self,
+        failure: ConnectFailure,
+        started: tokio::time::Instant,
+    ) -> Option<Suspicion> {
         if self.stage != Stage::Pending {
             return None;
         }
         self.stage = Stage::Over;
         let mut picker = self.pool.picker.lock();
         let endpoint = picker.endpoint(self.key);
-        // One failure on trial ejects for twice as long. An attempt from before the ejection, which a hung broker has delayed until now,
-        // says nothing about the trial.
-        let outdated = picker.is_on_trial(self.key) && self.why != PickReason::HalfOpen;
         let failed_at = now();
         let emptied = picker.suspected(self.key, failure, failed_at);
         drop(picker);
@@ -234,9 +242,9 @@ impl Slot {
             pool: Arc::clone(&self.pool),
             endpoint,
             failure,
+            started: started.into_std(),
             failed_at,
             client: None,
-            outdated,
             confirmed: false,
             is_reported: false,
         })
@@ -249,9 +257,9 @@ pub struct Suspicion {
     pool: Arc<Pool>,
     endpoint: EndpointId,
     failure: ConnectFailure,
+    started: Instant,
     failed_at: Instant,
     client: Option<ClientKey>,
-    outdated: bool,
     confirmed: bool,
     /// Operators see it even without a confirmation.
     is_reported: bool,
@@ -290,11 +298,10 @@ impl Drop for Suspicion {
         if failure == ConnectFailure::Local || !self.is_reported {
             return;
         }
-        self.pool.send_event(match (self.confirmed, self.outdated) {
-            (true, false) => PoolEvent::ConnectFailed(endpoint, failure, self.client),
-            (true, true) => PoolEvent::ConnectFailedLate(endpoint, failure, self.client),
-            (false, false) => PoolEvent::ConnectSuspected(endpoint, failure),
-            (false, true) => return,
+        self.pool.send_event(if self.confirmed {
+            PoolEvent::ConnectFailed(endpoint, failure, self.started, self.client)
+        } else {
+            PoolEvent::ConnectSuspected(endpoint, failure, self.started)
         });
     }
 }

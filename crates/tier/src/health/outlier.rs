@@ -127,6 +127,8 @@ pub struct Outlier {
     brief_in_row: u32,
     /// Why the trial began early, if it did.
     readmitted: Option<&'static str>,
+    /// When the last ejection ended, or a new sign of recovery came after that.
+    counts_from: Option<Instant>,
     /// The last ejection came from a trial, which good probes had not prevented.
     has_failed_trial: bool,
     /// The failure that caused the last ejection, if that was in this process.
@@ -179,6 +181,12 @@ impl Outlier {
             None => format!("after an ejection of {:.1} s", self.ejection.as_secs_f64()),
         };
         format!("on trial {when}; ejected because: {}", self.why)
+    }
+
+    /// Whether an attempt belongs to an outage that an ejection has dealt with. Such attempts still time out when the broker is back, and
+    /// would eject it again and again, each time for twice as long.
+    pub fn is_outdated(&self, started: Instant) -> bool {
+        self.counts_from.is_some_and(|at| started < at)
     }
 
     /// Records a failed attempt. Returns true if it ejects the endpoint.
@@ -298,6 +306,7 @@ impl Outlier {
         match self.phase {
             OutlierPhase::Ejected { until } if now >= until => {
                 self.phase = OutlierPhase::Trial;
+                self.counts_from = Some(now);
                 true
             }
             _ => false,
@@ -305,10 +314,11 @@ impl Outlier {
     }
 
     /// Begins the trial early. Returns true if the endpoint was ejected.
-    pub fn readmit(&mut self, because: &'static str) -> bool {
+    pub fn readmit(&mut self, because: &'static str, now: Instant) -> bool {
         let ejected = matches!(self.phase, OutlierPhase::Ejected { .. });
         if ejected {
             self.phase = OutlierPhase::Trial;
+            self.counts_from = Some(now);
             self.readmitted = Some(because);
         }
         ejected
@@ -316,29 +326,33 @@ impl Outlier {
 
     /// Takes a probe's result, which matters if clients could not connect. A good one is a sign of recovery. A failed one agrees with the
     /// clients, so the next good one counts again.
-    pub fn probed(&mut self, is_good: bool) {
+    pub fn probed(&mut self, is_good: bool, now: Instant) {
         if !self.cause.is_some_and(ConnectFailure::is_unreachable) {
             return;
         }
         if is_good {
-            self.recover("its probes answer again");
+            self.recover("its probes answer again", now);
         } else {
             self.recovery = Recovery::Unknown;
         }
     }
 
     /// The endpoint has answered an attempt that its client had left: a sign of recovery if it was ejected for the lack of answers.
-    pub fn answered_late(&mut self) {
+    pub fn answered_late(&mut self, now: Instant) {
         if self.cause == Some(ConnectFailure::ConnackTimeout) {
-            self.recover("it answers again");
+            self.recover("it answers again", now);
         }
     }
 
     /// Takes a sign that the failure is over.
-    pub fn recover(&mut self, because: &'static str) {
+    pub fn recover(&mut self, because: &'static str, now: Instant) {
         if self.phase != OutlierPhase::In && self.recovery != Recovery::Disproved {
+            if self.recovery == Recovery::Unknown {
+                // The trial may have begun during the outage, and only a later attempt can disprove this sign.
+                self.counts_from = Some(now);
+            }
             self.recovery = Recovery::Seen;
-            self.readmit(because);
+            self.readmit(because, now);
         }
     }
 
@@ -352,8 +366,10 @@ impl Outlier {
     /// Records a success on trial, or as a last resort during the ejection. Returns true if the endpoint takes connections again because of
     /// it.
     pub fn trial_passed(&mut self, now: Instant) -> bool {
-        if self.phase == OutlierPhase::In {
-            return false;
+        match self.phase {
+            OutlierPhase::In => return false,
+            OutlierPhase::Ejected { .. } => self.counts_from = Some(now),
+            OutlierPhase::Trial | OutlierPhase::Untried => {}
         }
         self.phase = OutlierPhase::In;
         self.failures.clear();

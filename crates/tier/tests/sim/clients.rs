@@ -467,9 +467,13 @@ impl World {
         let Some(connection) = &self.clients.connections[at] else {
             return;
         };
-        let event = PoolEvent::ConnectFailed(endpoint(connection.endpoint), failure, None);
         let (instance, key) = (connection.instance, connection.key);
-        self.apply_event(instance, event);
+        let (id, waited) =
+            (endpoint(connection.endpoint), self.now.saturating_sub(connection.picked_at));
+        if let Some((_, now)) = self.process(instance) {
+            let started = now.checked_sub(waited).unwrap_or(now);
+            self.apply_event(instance, PoolEvent::ConnectFailed(id, failure, started, None));
+        }
         if let Some((process, now)) = self.process(instance) {
             process.picker.failed(key, failure, now);
         }

@@ -61,12 +61,55 @@ async fn refusals_from_the_last_moment_of_an_outage_eject_no_endpoint_that_has_a
     let excluded = [id(2)];
     let request = PickRequest { excluded: &excluded, ..request() };
     let first = || fixture.pool.pick(Instant::now().into_std(), &request).unwrap().0;
-    let refused = [0; 20].map(|_| first().suspected(ConnectFailure::ConnackUnavailable(0x88)));
+    let refused = [0; 20]
+        .map(|_| first().suspected(ConnectFailure::ConnackUnavailable(0x88), Instant::now()));
     tokio::time::sleep(Duration::from_millis(1)).await;
     first().established();
     refused.into_iter().flatten().for_each(Suspicion::confirm);
     settle().await;
     assert_eq!(fixture.states(), ["up", "up"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn connects_that_time_out_after_a_short_outage_eject_an_endpoint_only_once() {
+    let sleep_ms = |ms| tokio::time::sleep(Duration::from_millis(ms));
+    let mut ejected = 0;
+    for seed in 0..50 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (outage_ms, probe_ms) = (rng.u64(500..2000), rng.u64(5..50) * 20);
+        let fixture = Fixture::up(2, settings()).await;
+        let mut clients = tokio::task::JoinSet::new();
+        for ms in (0..6000).step_by(20) {
+            sleep_ms(20).await;
+            if ms >= outage_ms && ms % probe_ms == 0 {
+                fixture.probe(1, ProbeResult::Up(Duration::from_millis(1))).await;
+            }
+            // Most clients come during the outage, which has cut them.
+            if ms >= outage_ms && rng.u8(..10) > 0 {
+                continue;
+            }
+            let request = PickRequest { excluded: &[id(2)], ..request() };
+            let (started, retry_ms) = (Instant::now(), rng.u64(1..100));
+            match fixture.pool.pick(started.into_std(), &request) {
+                Ok((slot, _)) if ms < outage_ms => {
+                    clients.spawn(async move {
+                        sleep_ms(2000).await;
+                        let suspicion = slot.suspected(ConnectFailure::DialTimeout, started);
+                        sleep_ms(retry_ms).await;
+                        suspicion.unwrap().confirm();
+                    });
+                }
+                Ok((mut slot, _)) => slot.established(),
+                Err(_) => {}
+            }
+        }
+        clients.join_all().await;
+        let ejections = fixture.pool.report()[0].traffic.ejections_total;
+        assert!(ejections <= 1, "seed {seed}: {ejections}");
+        assert_ne!(fixture.states()[0], "ejected", "seed {seed}");
+        ejected += ejections;
+    }
+    assert!(ejected > 25, "most seeds must reach an ejection: {ejected}");
 }
 
 #[tokio::test(start_paused = true)]

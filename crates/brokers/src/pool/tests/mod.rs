@@ -258,7 +258,8 @@ async fn unconfirmed_failures_are_shown_until_a_client_gets_through() {
     };
     assert_eq!(explain(), ("up", String::new()));
     for _ in 0..5 {
-        let suspicion = fixture.pick().unwrap().suspected(ConnectFailure::ClosedBeforeConnack);
+        let suspicion =
+            fixture.pick().unwrap().suspected(ConnectFailure::ClosedBeforeConnack, Instant::now());
         drop(suspicion);
         settle().await;
     }
@@ -278,6 +279,7 @@ async fn unconfirmed_failures_are_shown_until_a_client_gets_through() {
 #[tokio::test(start_paused = true)]
 async fn a_failure_from_before_the_trial_is_no_verdict_on_it() {
     let fixture = Fixture::up(2, settings()).await;
+    let started = Instant::now();
     let mut early: Vec<Slot> = (0..2).map(|_| fixture.pick().unwrap()).collect();
     early.retain(|slot| slot.endpoint() == id(1));
     for _ in 0..5 {
@@ -285,7 +287,7 @@ async fn a_failure_from_before_the_trial_is_no_verdict_on_it() {
     }
     tokio::time::sleep(Duration::from_secs(7)).await;
     assert_eq!(fixture.states(), ["half_open", "up"]);
-    early.pop().unwrap().failed(ConnectFailure::ClosedBeforeConnack);
+    early.pop().unwrap().suspected(ConnectFailure::ClosedBeforeConnack, started).unwrap().confirm();
     settle().await;
     assert_eq!(fixture.states(), ["half_open", "up"]);
     let failures: u64 = fixture.pool.report()[0].traffic.failures_total.iter().sum();

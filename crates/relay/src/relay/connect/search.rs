@@ -320,7 +320,8 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                 }
             }
         }
-        let suspicion = if is_of_client { slot.refused(kind) } else { slot.suspected(kind) };
+        let suspicion =
+            if is_of_client { slot.refused(kind, started) } else { slot.suspected(kind, started) };
         pool.record_overload(kind);
         self.tried.push(FailedAttempt { endpoint, failure: kind });
         match suspicion.map(|suspicion| suspicion.of(self.joining.client_key())) {

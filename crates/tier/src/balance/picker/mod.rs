@@ -491,11 +491,6 @@ impl Picker {
         self.table.row(key).id
     }
 
-    /// Whether the endpoint of a live connection is on trial after an ejection.
-    pub fn is_on_trial(&self, key: SlotKey) -> bool {
-        self.table.row(key).eligibility == Eligibility::Trial
-    }
-
     /// Counts an ejection for [`EndpointTraffic::ejections_total`].
     pub fn count_ejection(&mut self, id: EndpointId) {
         if let Some(key) = self.table.key_of(id) {

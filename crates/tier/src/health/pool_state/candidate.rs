@@ -87,23 +87,23 @@ impl Candidate {
             self.health = HealthState::default();
         }
         let was_down = self.health.verdict() == ReportedHealth::Down;
-        self.record_probe(&result);
+        self.record_probe(&result, now);
         let since = self.failing_since.filter(|_| self.health.is_failing()).unwrap_or(now);
         self.failing_since = Some(since);
         let fall = if now < since + thresholds.restart_time { u32::MAX } else { thresholds.fall };
         self.health.probed(result, Thresholds { fall, ..thresholds });
         if was_down && self.health.verdict() == ReportedHealth::Up {
-            self.end_outage();
+            self.end_outage(now);
         }
         if !self.is_suspect() {
             self.good_probes.restart();
         }
     }
 
-    fn record_probe(&mut self, result: &ProbeResult) {
+    fn record_probe(&mut self, result: &ProbeResult, now: Instant) {
         self.accepts_probe = matches!(result, ProbeResult::Accepted(_));
         self.good_probes.record(result);
-        self.outlier.probed(self.good_probes.is_last_good());
+        self.outlier.probed(self.good_probes.is_last_good(), now);
     }
 
     /// Whether its probes succeed, and it is shown as failing only because no client has come since the failures.
@@ -142,11 +142,11 @@ impl Candidate {
     }
 
     /// Failures of clients during the outage say nothing about the endpoint now.
-    fn end_outage(&mut self) {
+    fn end_outage(&mut self, now: Instant) {
         let because = "its probes answer again";
-        self.outlier.recover(because);
+        self.outlier.recover(because, now);
         // Even if such a sign was wrong before.
-        self.outlier.readmit(because);
+        self.outlier.readmit(because, now);
         self.streak.reset();
     }
 
@@ -165,10 +165,10 @@ impl Candidate {
     }
 
     /// Another endpoint is up again and no other takes clients: one successful probe is enough.
-    pub(super) fn rise_with_others(&mut self) {
+    pub(super) fn rise_with_others(&mut self, now: Instant) {
         if !self.vanished && self.is_rising() {
             self.health.rise();
-            self.end_outage();
+            self.end_outage(now);
         }
     }
 
@@ -178,9 +178,9 @@ impl Candidate {
     }
 
     /// Takes the verdict of the members that probe it for this one.
-    pub(super) fn probed_by_peers(&mut self, result: ProbeResult) {
+    pub(super) fn probed_by_peers(&mut self, result: ProbeResult, now: Instant) {
         self.relayed = true;
-        self.record_probe(&result);
+        self.record_probe(&result, now);
         self.health.relayed(result);
     }
 

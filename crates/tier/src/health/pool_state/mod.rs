@@ -147,9 +147,13 @@ impl PoolState {
                 self.probed(id, result, now);
             }
             PoolEvent::ProbedByPeers(id, result) => {
-                self.probed_by_peers(id, result);
+                self.probed_by_peers(id, result, now);
             }
-            PoolEvent::ConnectFailed(id, failure, client) => {
+            PoolEvent::ConnectFailed(id, _, started, _)
+            | PoolEvent::ConnectSuspected(id, _, started)
+                if self.candidates.get(&id).is_some_and(|one| one.outlier.is_outdated(started)) => {
+            }
+            PoolEvent::ConnectFailed(id, failure, _, client) => {
                 let mut context = OutlierContext { client, ..self.outlier_context(id, traffic) };
                 context.may_eject &= !self.candidates.get(&id).is_some_and(|one| {
                     let may_restart =
@@ -162,15 +166,7 @@ impl PoolState {
                     candidate.limit.blamed(failure, now);
                 }
             }
-            PoolEvent::ConnectFailedLate(id, failure, client) => {
-                let candidate = self.candidates.get(&id);
-                if candidate.is_some_and(|candidate| candidate.outlier.phase() == OutlierPhase::In)
-                {
-                    let event = PoolEvent::ConnectFailed(id, failure, client);
-                    return self.apply(event, traffic, now);
-                }
-            }
-            PoolEvent::ConnectSuspected(id, failure) => {
+            PoolEvent::ConnectSuspected(id, failure, _) => {
                 effects.notices = self.record_failure(id, failure, traffic, now);
             }
             PoolEvent::TrialPassed(id) => {
@@ -181,7 +177,7 @@ impl PoolState {
             }
             PoolEvent::AnsweredLate(id) => {
                 if let Some(candidate) = self.candidates.get_mut(&id) {
-                    candidate.outlier.answered_late();
+                    candidate.outlier.answered_late(now);
                 }
             }
             PoolEvent::Ejected(id, rest, why) => {
@@ -239,7 +235,7 @@ impl PoolState {
         self.is_any_rising |= found.is_some_and(Candidate::is_rising);
         if found.is_some_and(|found| !found.is_down()) && !self.has_other_usable(id) {
             for candidate in self.candidates.values_mut() {
-                candidate.rise_with_others();
+                candidate.rise_with_others(now);
             }
         }
         has_changed || self.is_any_rising
@@ -263,8 +259,8 @@ impl PoolState {
     }
 
     /// The same for a result from the members that probe the endpoint for this one.
-    pub fn probed_by_peers(&mut self, id: EndpointId, result: ProbeResult) -> bool {
-        self.update_candidate(id, |candidate| candidate.probed_by_peers(result))
+    pub fn probed_by_peers(&mut self, id: EndpointId, result: ProbeResult, now: Instant) -> bool {
+        self.update_candidate(id, |candidate| candidate.probed_by_peers(result, now))
     }
 
     fn update_candidate(&mut self, id: EndpointId, update: impl FnOnce(&mut Candidate)) -> bool {
@@ -452,7 +448,7 @@ impl PoolState {
         }
         self.mark_spare_addresses();
         self.apply_standings();
-        self.keep_one_usable();
+        self.keep_one_usable(now);
         self.rank_newcomers();
         self.remove_vanished(traffic, effects);
         effects.notices.extend(self.record_successes(traffic));
@@ -518,13 +514,13 @@ impl PoolState {
     }
 
     /// Ends the ejections when no other endpoint is left, because of failed probes, silence or an operator.
-    fn keep_one_usable(&mut self) {
+    fn keep_one_usable(&mut self, now: Instant) {
         if self.candidates.values().any(|candidate| candidate.is_usable(&self.drains)) {
             return;
         }
         for candidate in self.candidates.values_mut() {
             if candidate.would_be_usable(&self.drains) {
-                candidate.outlier.readmit("nothing else is left to use");
+                candidate.outlier.readmit("nothing else is left to use", now);
             }
         }
     }

@@ -7,8 +7,8 @@ const CLOSED: ConnectFailure = ConnectFailure::ClosedBeforeConnack;
 impl Fixture {
     /// Failed attempts of clients that no other endpoint accepted either.
     fn suspect(&mut self, index: u8, times: u32, failure: ConnectFailure) -> Vec<Notice> {
-        let event = || PoolEvent::ConnectSuspected(id(index), failure);
-        (0..times).flat_map(|_| self.apply(event()).notices).collect()
+        let event = PoolEvent::ConnectSuspected(id(index), failure, self.now);
+        (0..times).flat_map(|_| self.apply(event.clone()).notices).collect()
     }
 
     /// A client connects, which the picker counts and which causes no event.

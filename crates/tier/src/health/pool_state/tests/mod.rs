@@ -65,7 +65,7 @@ impl Fixture {
         let mut effects = Effects::default();
         for _ in 0..times {
             self.traffic[usize::from(index) - 1].failures_in_row += 1;
-            effects = self.apply(PoolEvent::ConnectFailed(id(index), failure, None));
+            effects = self.apply(PoolEvent::ConnectFailed(id(index), failure, self.now, None));
         }
         effects
     }
@@ -451,7 +451,9 @@ fn the_failure_streak_is_reset_when_an_outage_ends() {
 fn one_failure_ejects_an_endpoint_that_most_peers_report_down() {
     let mut fixture = Fixture::up(3);
     let failure = ConnectFailure::TcpRefused;
-    let late = || PoolEvent::ConnectFailedLate(id(1), failure, None);
+    let started = fixture.now;
+    let late = || PoolEvent::ConnectFailed(id(1), failure, started, None);
+    fixture.advance(1);
     let doubt = |endpoint, down| PeerVerdict { endpoint, down, evacuating: 0, seen: 2 };
     fixture.apply(PoolEvent::PeerVerdicts(vec![doubt(id(1), 2)]));
     assert_eq!(view_of(&fixture.state, id(1)).state, EndpointState::HalfOpen);

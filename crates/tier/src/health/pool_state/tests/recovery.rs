@@ -27,6 +27,56 @@ fn a_broker_that_restarts_before_it_is_down_is_back_with_its_first_good_probe() 
 }
 
 #[test]
+fn attempts_from_before_the_end_of_an_ejection_do_not_count() {
+    let timeout = ConnectFailure::DialTimeout;
+    let ends: [fn(&mut Fixture) -> Effects; 5] = [
+        |fixture| fixture.advance(7),
+        |fixture| {
+            fixture.apply(PoolEvent::Drain(id(2), true));
+            fixture.apply(PoolEvent::Drain(id(2), false))
+        },
+        |fixture| fixture.probe(1, UP),
+        |fixture| fixture.apply(PoolEvent::ProbedByPeers(id(1), UP)),
+        |fixture| fixture.apply(PoolEvent::TrialPassed(id(1))),
+    ];
+    for end in ends {
+        let mut fixture = ejected(timeout);
+        fixture.advance(1);
+        let started = fixture.now;
+        fixture.advance(1);
+        end(&mut fixture);
+        // On trial, and after it.
+        for _ in 0..2 {
+            for _ in 0..10 {
+                let blamed = PoolEvent::ConnectFailed(id(1), timeout, started, None);
+                for event in [blamed, PoolEvent::ConnectSuspected(id(1), timeout, started)] {
+                    assert_eq!(fixture.apply(event), Effects::default());
+                }
+            }
+            fixture.apply(PoolEvent::TrialPassed(id(1)));
+        }
+        assert_eq!(fixture.fail(1, 5, timeout).ejected, [id(1)], "new attempts count");
+    }
+}
+
+#[test]
+fn only_an_attempt_that_began_after_the_first_good_probe_disproves_it() {
+    for (began_after, expected) in [(false, Trial), (true, LastResort)] {
+        let mut fixture = ejected(ConnectFailure::TcpRefused);
+        fixture.advance(7);
+        if began_after {
+            fixture.probe(1, UP);
+        }
+        let started = fixture.now;
+        fixture.advance(1);
+        fixture.probe(1, UP);
+        fixture.apply(PoolEvent::ConnectFailed(id(1), ConnectFailure::DialTimeout, started, None));
+        fixture.probe(1, UP);
+        assert_eq!(fixture.eligibilities(), [expected, Open]);
+    }
+}
+
+#[test]
 fn a_broker_that_was_down_is_on_trial_whatever_ejected_it() {
     let mut fixture = ejected(ConnectFailure::ClosedBeforeConnack);
     fixture.down(1);

@@ -120,19 +120,21 @@ fn without_an_ejection_probes_disprove_only_failures_to_connect() {
 #[test]
 fn a_broker_stays_at_its_limit_while_it_refuses_clients_that_others_accept() {
     let full = ConnectFailure::ConnackUnavailable(3);
-    let blamed = PoolEvent::ConnectFailed(id(1), full, None);
-    let refused_by_all = PoolEvent::ConnectSuspected(id(1), full);
-    for (event, pause_s, expected) in
-        [(blamed.clone(), 12, Some(full)), (blamed, 21, None), (refused_by_all, 12, None)]
+    for (is_blamed, pause_s, expected) in
+        [(true, 12, Some(full)), (true, 21, None), (false, 12, None)]
     {
         let mut fixture = on_trial(full);
         for _ in 0..5 {
             fixture.apply(PoolEvent::TrialPassed(id(1)));
             fixture.advance(pause_s);
-            fixture.apply(event.clone());
+            fixture.apply(if is_blamed {
+                PoolEvent::ConnectFailed(id(1), full, fixture.now, None)
+            } else {
+                PoolEvent::ConnectSuspected(id(1), full, fixture.now)
+            });
             fixture.advance(1);
         }
-        assert_eq!(view_of(&fixture.state, id(1)).refusal_at_limit, expected, "{event:?}");
+        assert_eq!(view_of(&fixture.state, id(1)).refusal_at_limit, expected, "{is_blamed}");
     }
 }
 
