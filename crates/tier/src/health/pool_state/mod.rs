@@ -149,10 +149,16 @@ impl PoolState {
             PoolEvent::ProbedByPeers(id, result) => {
                 self.probed_by_peers(id, result, now);
             }
-            PoolEvent::ConnectFailed(id, _, started, _)
-            | PoolEvent::ConnectSuspected(id, _, started)
-                if self.candidates.get(&id).is_some_and(|one| one.outlier.is_outdated(started)) => {
+            // A probe still finds out whether the outage is really over.
+            PoolEvent::ConnectFailed(id, _, started, _) if self.is_outdated(id, started) => {
+                if let Some(candidate) = self.candidates.get_mut(&id)
+                    && !candidate.vanished
+                    && candidate.recheck_due(now, RECHECK_GAP)
+                {
+                    effects.recheck.push(id);
+                }
             }
+            PoolEvent::ConnectSuspected(id, _, started) if self.is_outdated(id, started) => {}
             PoolEvent::ConnectFailed(id, failure, _, client) => {
                 let mut context = OutlierContext { client, ..self.outlier_context(id, traffic) };
                 context.may_eject &= !self.candidates.get(&id).is_some_and(|one| {
@@ -350,6 +356,10 @@ impl PoolState {
             });
             self.candidates.insert(id, candidate);
         }
+    }
+
+    fn is_outdated(&self, id: EndpointId, started: Instant) -> bool {
+        self.candidates.get(&id).is_some_and(|candidate| candidate.outlier.is_outdated(started))
     }
 
     fn connect_failed(

@@ -27,7 +27,7 @@ fn a_broker_that_restarts_before_it_is_down_is_back_with_its_first_good_probe() 
 }
 
 #[test]
-fn attempts_from_before_the_end_of_an_ejection_do_not_count() {
+fn attempts_from_before_the_end_of_an_ejection_only_request_a_probe() {
     let timeout = ConnectFailure::DialTimeout;
     let ends: [fn(&mut Fixture) -> Effects; 5] = [
         |fixture| fixture.advance(7),
@@ -48,10 +48,11 @@ fn attempts_from_before_the_end_of_an_ejection_do_not_count() {
         // On trial, and after it.
         for _ in 0..2 {
             for _ in 0..10 {
-                let blamed = PoolEvent::ConnectFailed(id(1), timeout, started, None);
-                for event in [blamed, PoolEvent::ConnectSuspected(id(1), timeout, started)] {
-                    assert_eq!(fixture.apply(event), Effects::default());
-                }
+                fixture.now += RECHECK_GAP;
+                let suspected = fixture.apply(PoolEvent::ConnectSuspected(id(1), timeout, started));
+                assert_eq!(suspected, Effects::default());
+                let blamed = fixture.apply(PoolEvent::ConnectFailed(id(1), timeout, started, None));
+                assert_eq!(blamed, Effects { recheck: vec![id(1)], ..Effects::default() });
             }
             fixture.apply(PoolEvent::TrialPassed(id(1)));
         }
