@@ -124,7 +124,8 @@ fn fact_source(link: ClusterLink) -> FactSource {
         name: None,
         guards: None,
     };
-    // That record stays. A member that missed its withdrawal would go on using the old filter.
+    // Once a large filter of holds has had a report of its own, it keeps that report. A member that
+    // missed its withdrawal would go on using the old filter.
     let has_holds_record = AtomicBool::new(false);
     Arc::new(move || {
         let mut reports: Vec<_> = pools.load().counted().map(report).collect();

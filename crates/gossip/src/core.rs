@@ -38,8 +38,9 @@ const LATE_AFTER: Duration = Duration::from_millis(10);
 /// Reads the facts of all pools. It is called for every push, so it must be cheap and never block.
 pub type FactSource = Arc<dyn Fn() -> Vec<PoolReport> + Send + Sync>;
 
-/// Receives the peers' counts after every batch of updates. It must be just as cheap. Returns whether clients may have to wait for the next
-/// ones, which are then read sooner.
+/// Receives the peers' counts after every batch of updates. Like a [`FactSource`], it must be cheap
+/// and never block. Returns whether clients may have to wait for the next ones, which are then read
+/// sooner.
 pub type CountSink = Arc<dyn Fn(&ClusterView) -> bool + Send + Sync>;
 
 pub(super) struct CoreChannels {
@@ -66,7 +67,8 @@ pub(super) struct Core {
     orders: Orders,
     facts: FactSource,
     changed: Arc<ChangeSignal>,
-    /// When to check for changes, which do not wake the task before: during many changes, and while the socket is read at intervals.
+    /// When to poll the pools for changes. While this is set, a change does not wake the task. It
+    /// is set during many changes, and while the socket is read at intervals.
     changes_at: Option<Instant>,
     needs_prompt_news: bool,
     channels: CoreChannels,
@@ -140,7 +142,8 @@ impl Core {
                 }
             }
             if self.protocol.send_heartbeat_if_due(self.time()) {
-                // All members send heartbeats at the same time, so the others are read together.
+                // All members send their heartbeats at the same time, so read those of the others
+                // in one batch, and not with a wake-up for each.
                 self.reader.pace.expect(self.pace(), now());
                 self.exchange_gossip();
             }
@@ -254,7 +257,9 @@ impl Core {
         }
     }
 
-    /// Gossiped records are seconds old, so they do not wake the task.
+    /// Applies the records that gossip has delivered, and hands it this member's record if a new
+    /// one is due. Gossiped records are seconds old anyway, so their arrival does not wake the
+    /// task.
     fn exchange_gossip(&mut self) {
         while let Ok(bytes) = self.channels.gossiped.try_recv() {
             match GossipedRecord::decode(&bytes, &mut self.lists) {
@@ -312,12 +317,14 @@ impl Core {
         if self.protocol.push(push, reports, now) || !was_found {
             self.changes_at = next;
         } else if next.is_some() {
-            // The changes have ended, so the next one wakes the task. One since the facts were read does so at once.
+            // The poll found nothing new, so stop polling and let the next change wake the task. A
+            // change since the facts were read wakes it at once.
             self.changed.lower();
         }
     }
 
-    /// After [`Self::publish`], so that the pools know the claims.
+    /// Answers the claims of other members. Call it after [`Self::publish`], because an answer
+    /// promises that the pools know these claims.
     fn answer_claims(&mut self) {
         if self.protocol.owes_answers() {
             self.protocol.answer(&(self.facts)(), now());
@@ -341,7 +348,7 @@ impl Core {
         }
     }
 
-    /// In several messages only if one would be too large.
+    /// Encodes an update as one message, or as one for each pool if that would be too large.
     fn encode(&self, update: MemberUpdate) -> Vec<Vec<u8>> {
         if let Some(message) = codec::encode(&update, update.complete) {
             return vec![message];
@@ -396,7 +403,8 @@ impl Core {
 }
 
 impl Drop for Core {
-    /// Whatever ended the task, its last view must not stay valid.
+    /// Publishes a view without members. Whatever ended the task, the pickers must not go on using
+    /// counts that are no longer updated.
     fn drop(&mut self) {
         let own_id = Arc::clone(&self.channels.view.borrow().own_id);
         let view = ClusterView::alone(own_id, now());

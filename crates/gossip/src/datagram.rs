@@ -91,7 +91,8 @@ pub enum RejectReason {
     Key,
     /// Altered, or not sealed with the key whose id it has.
     Auth,
-    /// Of a session that is unknown here, and more than 30 s old by our clock or ahead of it.
+    /// The sender's session is unknown here, and the datagram's time is more than 30 s behind our
+    /// clock or ahead of it.
     Stale,
     /// Received before.
     Replay,
@@ -201,14 +202,15 @@ pub(super) fn seal(
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct IdentifiedDatagram<'a> {
     pub(super) has_our_format: bool,
-    /// `None`: one that this release does not know.
+    /// The kind of the datagram. `None` if this release does not know it.
     pub(super) kind: Option<DatagramKind>,
     pub(super) unix_ms: u64,
     pub(super) body: &'a [u8],
 }
 
-/// Whether the sender of a datagram that [`open`] has refused holds a key. It may be recorded: do not trust its content. Its counter is not
-/// used up. Later formats are recognized as long as these header fields stay in place.
+/// Authenticates a datagram that [`open`] has refused, to find out whether its sender holds a key.
+/// An attacker may have replayed it, so do not trust its content. Its counter is not used up. Later
+/// formats are recognized as long as these header fields stay in place.
 pub(super) fn identify<'a>(
     keyring: &Keyring,
     cluster: &ClusterTag,

@@ -43,12 +43,13 @@ const DEAD_KEPT: Duration = Duration::from_secs(60);
 /// would fill all digests. The second start in a minute counts as dead until it has sent more than the first.
 const START_NANOS: u64 = 60_000_000_000;
 
-/// Only for chitchat. The members use a generation in nanoseconds.
+/// The generation of this start for chitchat, in minutes. The members' own protocol uses a
+/// generation in nanoseconds.
 pub(super) fn generation(clock: &WallClock) -> u64 {
     unix_nanos(clock) / START_NANOS
 }
 
-/// How long deleted values are sent; there are none.
+/// How long chitchat keeps sending deleted values. It requires the setting, but we delete none.
 const DELETED_KEPT: Duration = Duration::from_secs(3600);
 
 /// A constant value, whose arrival reports a new member. Keys must start with an ASCII letter: chitchat slices off the first byte and panics otherwise.
@@ -96,7 +97,7 @@ enum ExitReason {
     Cancelled,
     /// Our address or the interval has changed.
     Changed,
-    /// It ended or panicked.
+    /// The chitchat task failed to start, ended or panicked, with this error.
     Died(String),
 }
 
@@ -116,7 +117,8 @@ impl Gossip {
                 Ok(handle) => self.supervise(handle).await,
                 Err(error) => ExitReason::Died(format!("{error:#}")),
             };
-            // With the same generation, it would adopt its own old state.
+            // Restart with a higher generation, or chitchat would adopt its own old state from the
+            // other members.
             number = generation(&self.transport.clock).max(number + 1);
             match end {
                 ExitReason::Cancelled => return,
@@ -136,7 +138,7 @@ impl Gossip {
         }
     }
 
-    /// What chitchat does for the rest, in the simulation.
+    /// Reports the addresses of possible members in the simulation, where chitchat does not run.
     async fn report_neighbours(&self, socket: &dyn VirtualSocket) {
         loop {
             for addr in socket.neighbours() {
@@ -237,7 +239,8 @@ impl Gossip {
         }
     }
 
-    /// Begins a round with members that this one receives.
+    /// Begins a round of gossip with a few random members that are alive and whose addresses are
+    /// wanted.
     fn gossip_with_some(&self, handle: &ChitchatHandle, is_wanted: impl Fn(&SocketAddr) -> bool) {
         let view = Arc::clone(&self.view.borrow());
         let received = view.members.iter().filter(|member| member.state == MemberState::Alive);
@@ -289,7 +292,8 @@ struct SealedTransport {
     inbox: GossipInbox,
 }
 
-/// The trait uses a macro that boxes futures. Without it, the signatures look like this.
+/// The future that a method of chitchat's traits returns. The traits use a macro that boxes
+/// futures, which is written out here.
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = anyhow::Result<T>> + Send + 'a>>;
 
 impl Transport for SealedTransport {

@@ -25,10 +25,12 @@ pub(super) struct DatagramReader {
     /// Messages since the socket was last empty. Datagrams of strangers do not count.
     streak: usize,
     pub(super) pace: ReadPace,
-    /// Wakes the task for datagrams. Dropped while the socket is read at intervals, because it wakes the thread for every one. Only for
-    /// reading, because the socket becomes writable again after every datagram sent.
+    /// Wakes the task when a datagram arrives. It is dropped while the socket is read at intervals,
+    /// because it would wake the thread for every datagram. It watches only for reading, because
+    /// the socket becomes writable again after every datagram sent.
     watch: Option<AsyncFd<UdpSocket>>,
-    /// The descriptor of the last watch, to use again: a new one might not be available.
+    /// The descriptor of the last watch, kept for the next one: the process may have no free
+    /// descriptor by then.
     spare: Option<UdpSocket>,
 }
 
@@ -72,7 +74,8 @@ impl DatagramReader {
             return std::future::pending().await;
         };
         match watch.readable().await {
-            // All datagrams are read now, because the rest does not wake the task again.
+            // The caller must read all datagrams now: those that it leaves do not wake the task
+            // again.
             Ok(mut ready) => ready.clear_ready(),
             Err(error) => {
                 // The runtime is shutting down.

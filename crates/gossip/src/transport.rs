@@ -32,7 +32,8 @@ const IDENTIFIED_MAX: u32 = 100;
 const HINTS_MAX: usize = 64;
 
 pub(super) struct ClusterTransport {
-    /// Non-blocking. Without it nothing is sent or read, because a new process does so.
+    /// The non-blocking socket. `None` while a new process has taken it over, so that this one
+    /// neither sends nor reads.
     pub(super) socket: ArcSwapOption<UdpSocket>,
     /// Takes the place of `socket`.
     pub(super) virtual_socket: Option<Arc<dyn VirtualSocket>>,
@@ -53,7 +54,7 @@ pub(super) struct ClusterTransport {
 }
 
 impl ClusterTransport {
-    /// `inherited`: the socket of the old process; `None`: binds `addr`.
+    /// Uses the socket that is `inherited` from the old process, or binds `addr` if there is none.
     pub(super) fn bind(
         addr: SocketAddr,
         cluster_id: &str,
@@ -160,7 +161,8 @@ impl ClusterTransport {
         }
     }
 
-    /// The same for several members, with one system call for each datagram.
+    /// Sends the datagrams to several members, with one system call for each datagram. Errors are
+    /// only counted.
     pub(super) fn send_to_each(
         &self,
         to: &[SocketAddr],
@@ -243,7 +245,8 @@ pub(super) struct SenderHint {
 pub(super) enum SenderMismatch {
     /// Fresh, but of a format or a kind that this release does not know.
     Format,
-    /// For this cluster, with an unknown key. Unlike the others, anybody can send that.
+    /// Sealed for this cluster, with an unknown key. This hint is not authenticated, so anybody can
+    /// forge it.
     Key,
     /// From a sender whose clock is too far off, or replayed.
     Clock { kind: DatagramKind, ahead_ms: i64, body: Vec<u8> },
@@ -326,7 +329,7 @@ impl ReceiveState {
         now: Instant,
     ) -> Option<SenderMismatch> {
         if reason == RejectReason::Kind {
-            // It was opened before.
+            // The kind is only checked after decryption, so the datagram is authentic.
             return Some(SenderMismatch::Format);
         }
         if reason == RejectReason::Key {

@@ -1,4 +1,4 @@
-//! Gets a client its endpoint, and waits where the picker has none yet.
+//! Picks an endpoint for a client, and lets the client wait if the picker has none for it yet.
 
 use super::turns::PickOutcome;
 use super::{PickRequest, Pool, Slot};
@@ -13,7 +13,8 @@ use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
 /// How long a client waits when nothing is eligible, because a first probe may be about to succeed. Then it takes a last resort.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// How often a client without an endpoint retries at least: the client that was woken may not have been able to use the free capacity.
+/// The longest pause between two picks for a client that has no endpoint. Free capacity wakes only
+/// one waiting client, which may not be able to use it, so the others retry by themselves.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a client got no endpoint.
@@ -53,7 +54,7 @@ impl Pool {
         }
     }
 
-    // scripts/bench/instructions.py counts its calls.
+    // scripts/bench/instructions.py counts the calls of this function by its name.
     #[inline(never)]
     fn try_pick(
         self: &Arc<Self>,
@@ -99,7 +100,8 @@ impl Pool {
             let mut chosen = self.choose_until(request, may_claim, deadline, &sleep_until).await?;
             if let PickOutcome::Claimed(claimed) = chosen {
                 may_claim = false;
-                // After a refusal, the endpoints have changed meanwhile. The next choice finds out how.
+                // If the claim ends in a refusal, the endpoints have changed during the wait.
+                // Choose again, which finds another endpoint or the current reason.
                 let Ok(outcome) = claimed.result(self, &sleep_until).await else { continue };
                 chosen = outcome;
             }
@@ -107,7 +109,8 @@ impl Pool {
                 PickOutcome::Claimed(_) => {}
                 PickOutcome::Now(slot, endpoint) => return Ok((slot, endpoint)),
                 PickOutcome::Queued(queued) => {
-                    // The turn first, because the connection already counts at the endpoint.
+                    // If the turn and the timeout are both ready, take the turn: the connection
+                    // already counts at the endpoint.
                     let turn = tokio::select! {
                         biased;
                         turn = queued.turn() => turn,
@@ -190,7 +193,7 @@ impl Pool {
         self.picker.lock().retry_budget.allows_retry()
     }
 
-    /// A retry was refused, too.
+    /// Charges the retry budget for a retry that a broker has refused, like the first attempt.
     pub fn record_refused_retry(&self) {
         self.picker.lock().retry_budget.record_refused_retry();
     }

@@ -48,7 +48,8 @@ impl Slot {
         }
     }
 
-    /// For a connection opened by another process, with its reason.
+    /// A slot for an established connection that another process has opened and handed over. `why`
+    /// and `pick_context` describe that process's pick.
     pub(super) const fn adopted(
         pool: Arc<Pool>,
         key: SlotKey,
@@ -58,7 +59,8 @@ impl Slot {
         Self { pool, key, why, stage: Stage::Established, pick_context, source: None }
     }
 
-    /// Its endpoint, which the pick has returned, too. This locks the picker's mutex.
+    /// The endpoint on which this slot counts. This locks the picker's mutex, so prefer the
+    /// endpoint that the pick has returned.
     pub fn endpoint(&self) -> EndpointId {
         self.pool.picker.lock().endpoint(self.key)
     }
@@ -68,12 +70,12 @@ impl Slot {
         self.why
     }
 
-    /// The load on the endpoints at that time.
+    /// The load on the endpoints at the time of the pick.
     pub const fn pick_context(&self) -> PickContext {
         self.pick_context
     }
 
-    /// The broker has accepted the client or denied its login, after this time.
+    /// Records that the broker has accepted the client or denied its login, after `latency`.
     pub fn answered(
         &mut self,
         latency: Duration,
@@ -96,7 +98,7 @@ impl Slot {
         self.pool.record_answer(endpoint, latency, is_calm);
     }
 
-    /// The same, without a measured time.
+    /// Marks the connection as established, without recording a latency as [`Slot::answered`] does.
     pub fn established(&mut self) {
         if self.mark_established() {
             let now = now();
@@ -151,7 +153,8 @@ impl Slot {
         self.pool.picker.lock().destination_from(self.key, request)
     }
 
-    /// The attempt from `started` has not reached the broker. Returns for how long none has.
+    /// Records that the attempt from `started` has not reached the broker. Returns for how long no
+    /// attempt has reached it.
     pub fn record_unreachable(&self, started: tokio::time::Instant) -> Duration {
         let now = now();
         now - self.pool.picker.lock().record_unreachable(self.key, started.into_std()..now)
@@ -164,7 +167,8 @@ impl Slot {
         self.pool.record_overload(ConnectFailure::ConnackTimeout);
     }
 
-    /// The same for a wait that takes the place of a retry. It is reported as a failure, but does not count against the endpoint.
+    /// Counts a missing CONNACK for a client that waits on in place of a retry. The pool reports
+    /// that as a failure, but does not count it against the endpoint.
     pub fn record_overdue(&self) {
         self.count_overdue();
         // The attempt is still open, so no ejection makes it outdated.
@@ -178,7 +182,7 @@ impl Slot {
         self.pool.picker.lock().record_given_up(self.key, now());
     }
 
-    /// The login has ended without a session: refused, denied, closed or given up.
+    /// Records a login that has ended without a session: refused, denied, closed or given up.
     pub fn record_failed_login(&self, credentials: Option<CredentialsKey>, client: ClientKey) {
         self.pool.picker.lock().record_failed_login(self.key, credentials, client);
     }
@@ -261,7 +265,7 @@ pub struct Suspicion {
     failed_at: Instant,
     client: Option<ClientKey>,
     confirmed: bool,
-    /// Operators see it even without a confirmation.
+    /// Whether operators see the failure even without a confirmation.
     is_reported: bool,
 }
 
@@ -284,7 +288,7 @@ impl Suspicion {
         }
     }
 
-    /// The endpoint caused the failure.
+    /// Confirms that the endpoint caused the failure, which then counts against it.
     pub fn confirm(mut self) {
         self.report();
         self.confirmed = self.failure != ConnectFailure::Local

@@ -103,7 +103,9 @@ impl AcceptLoop {
             // Check the limit before accept(2), so that clients wait in the kernel's queue. Take the permit after it, because an idle loop
             // would keep a permit from the busy ones. At worst one accepted client per loop waits here.
             if self.limits.instance.is_full() {
-                // Held wills make room for a loop that waits, so it only does that for a client.
+                // While a loop waits for a permit, holds of wills are ended to make room for it. So
+                // ask for a permit only when a client is in the queue, or wills would be published
+                // for nobody's benefit.
                 let has_client = || is_readable(&self.queue.socket);
                 poll_fn(|_| if has_client() { Poll::Ready(()) } else { Poll::Pending }).await;
                 drop(self.acquire_permit().await);
@@ -115,10 +117,12 @@ impl AcceptLoop {
         Ok((socket, client, permit))
     }
 
-    /// Waits for a permit of the instance. In a storm the oldest hello makes room, or clients would wait in the kernel's queue, in the order
-    /// of arrival, until they give up. Cancel-safe.
+    /// Waits for a permit of the instance's connection limit. In a storm, the connection that has
+    /// waited longest for its TLS handshake is closed to make room. Otherwise new clients would
+    /// wait in the kernel's queue, in the order of arrival, until they give up. Cancel-safe.
     async fn acquire_permit(&self) -> ConnectionPermit {
-        /// How often a loop that waits checks whether the queue of hellos has become long.
+        /// How often a loop that waits for a permit checks whether the queue for TLS handshakes has
+        /// become long enough to close its oldest connection.
         const RECHECK_AFTER: Duration = Duration::from_millis(250);
         let instance = &self.limits.instance;
         if let Some(permit) = instance.try_acquire() {
@@ -149,7 +153,8 @@ impl AcceptLoop {
         match admitted {
             Ok(admitted) => {
                 if is_short {
-                    // Only now, so that a client that is refused displaces nobody.
+                    // Close a waiting connection only after the new client has passed the limits,
+                    // so that a refused client displaces nobody.
                     context.registry.close_oldest_hello(CloseReason::MemoryLimit);
                 }
                 self.dispatcher.serve(&contexts, socket, client, admitted);
@@ -205,7 +210,7 @@ impl AcceptQueue {
         Ok(Self { socket, background, is_long: false })
     }
 
-    /// Cancel-safe.
+    /// Accepts the next connection, if there is one. Cancel-safe.
     ///
     /// An accept(2) on an empty queue allocates a socket in vain, so the queue is polled first, unless it was long.
     fn poll_accept(&mut self) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
@@ -229,7 +234,8 @@ impl AcceptQueue {
     }
 }
 
-/// The socket may still be in use: by a new process, or by another loop of this worker.
+/// Stops watching the socket explicitly, because it may stay open: in a new process, or in another
+/// loop of this worker.
 impl Drop for AcceptQueue {
     fn drop(&mut self) {
         self.background.unwatch(&*self.socket);

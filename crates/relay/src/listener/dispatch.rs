@@ -20,9 +20,11 @@ pub(super) struct Inboxes {
     pub(super) refusals: RefusalLog,
 }
 
-/// A worker may have this many more connections than the least loaded one...
+/// A worker keeps a new connection while it has at most this many more than the least loaded
+/// worker. A hand-over wakes another thread, which a small difference is not worth.
 const SLACK: usize = 16;
-/// ... or the least loaded one's connections divided by this, whichever is more.
+/// The slack grows to the connections of the least loaded worker divided by this, if that is more
+/// than [`SLACK`].
 const SLACK_DIVISOR: usize = 8;
 
 /// Connections that may wait in the inbox of another worker. Beyond it, the accepting worker serves them itself.
@@ -95,8 +97,9 @@ impl Dispatcher {
         self.inboxes.refusals.record(context, client, reason);
     }
 
-    /// Closes the oldest hello of a worker that has a long queue of them, of this one if possible. A loop that freed no permit would take
-    /// that of another loop.
+    /// Closes the connection that has waited longest for its TLS handshake at a worker with a long
+    /// queue of them, at this worker if possible. If this loop freed no permit, it would take the
+    /// one that another loop has freed for its own client.
     pub(super) fn close_oldest_hello(&self, reason: CloseReason) {
         let count = self.inboxes.len();
         for worker in (self.worker..count).chain(0..self.worker) {

@@ -27,7 +27,8 @@ pub struct ListenerLimits {
     addresses: Mutex<HashMap<IpAddr, u32>>,
     per_address_max: AtomicU32,
     sources: ArcSwapOption<SourcePolicy>,
-    /// Whether `settings` list balancers, so that a peer may be one.
+    /// Whether `settings` list trusted proxies, so that a peer may be a load balancer in front of
+    /// us.
     has_balancers: AtomicBool,
     settings: ArcSwap<relay::Settings>,
     /// Whether the kernel has refused the last socket filter of any worker.
@@ -151,7 +152,8 @@ impl ListenerLimits {
 #[derive(Debug)]
 pub struct AdmittedConnection {
     limits: Arc<ListenerLimits>,
-    /// The limits that it counts towards. `None`: nothing is limited.
+    /// The counts that this connection holds by address, source and name. `None`: nothing is
+    /// limited.
     usage: Option<Box<Usage>>,
     /// The peer is this balancer, which has not sent the client's address yet.
     balancer: Option<Box<IpAddr>>,
@@ -162,7 +164,8 @@ pub struct AdmittedConnection {
 struct Usage {
     address: Option<IpAddr>,
     sources: Vec<SourcePermit>,
-    /// Its client id and user name, until a broker has accepted it.
+    /// The connection's claims on the limits per client id and user name. They become permits when
+    /// a broker accepts the client.
     claims: Vec<NameClaim>,
 }
 
@@ -172,7 +175,9 @@ impl Admission for AdmittedConnection {
         match self.limits.access_list.classify(client) {
             Ok(AddressAccess::Exempt) => Ok(()),
             Ok(AddressAccess::Limited) => self.count(client),
-            // The balancer's own health check: if it failed, no clients would come. Bans by operators still apply.
+            // A balancer that names its own address is running a health check. An automatic ban
+            // must not fail that check, or the balancer would send no more clients. Bans by
+            // operators still apply.
             Err(CloseReason::Banned)
                 if balancer.is_some_and(|own| *own == client)
                     && !self.limits.access_list.is_banned_by_operators(client) =>

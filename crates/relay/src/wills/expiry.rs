@@ -19,7 +19,8 @@ use tokio::time::{sleep, sleep_until};
 const TICK: Duration = Duration::from_millis(50);
 const SLOW_TICK: Duration = Duration::from_secs(1);
 
-/// How long after a stall a message may be from its time.
+/// For this long after a stall of this process, a message that is read may have been waiting since
+/// the stall.
 const BACKLOG_TIME: Duration = Duration::from_secs(1);
 
 /// Most holds that end in one tick to make room for clients.
@@ -66,7 +67,8 @@ struct RoomMaker {
 }
 
 impl RoomMaker {
-    /// None while holds end by themselves: clients that come back free their own places. Otherwise twice as many in each tick, because
+    /// The number of holds to end in this tick. It is zero while holds end by themselves, because
+    /// clients that come back free their own places. Otherwise it doubles with each tick, because
     /// the number of waiting clients is unknown.
     fn tick(&mut self, has_waiting_client: bool, held: usize) -> usize {
         let is_stuck = has_waiting_client && self.expected.is_some_and(|expected| held >= expected);
@@ -111,14 +113,16 @@ pub(super) async fn watch(wills: Arc<Wills>) {
     }
 }
 
-/// Ends doubtful holds with the will, unless a member has a connection that ends them otherwise. Up to 10 000 a second.
+/// Ends the holds whose time is over. The members are first asked for the clients, and the will is
+/// published unless one of them has a connection that cancels it. Up to 10 000 a second.
 pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
     let queries = Arc::new(Semaphore::new(QUERIES_MAX));
     while let Ok(place) = Arc::clone(&queries).acquire_owned().await {
         while wills.state.lock().doubtful.is_empty() {
             wills.signals.doubted.notified().await;
         }
-        // After a stall, the comebacks that have waited or are repeated come first.
+        // After a stall, first let the comebacks arrive that have queued meanwhile or are being
+        // repeated, or the wills of clients that are back would be published.
         let has_stalled = wills.state.lock().stall.has_stalled(now());
         sleep(if has_stalled { BACKLOG_TIME } else { TICK }).await;
         let (due_at, numbers, left) = {
@@ -155,7 +159,8 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
         topics.extend(topic.map(|(key, _)| key));
     }
     let mut connected = find_clients(clients.clone()).await;
-    // The replies may be from before a stall. Only once, so that a starved process still publishes wills.
+    // If this process stalled during the query, the replies may be outdated, so ask again. Do that
+    // only once, so that a starved process still publishes wills.
     if !has_stalled && wills.state.lock().stall.has_stalled(now()) {
         sleep(BACKLOG_TIME).await;
         let again = find_clients(clients).await;
@@ -163,7 +168,8 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
         connected.retain(|found| !topics.contains(&found.key()));
         connected.extend(again);
     }
-    // A topic must not take a hold that a client id ends.
+    // Apply the matches by client id first. A match by topic cancels only one will, and must not be
+    // spent on a hold that a client id ends anyway.
     connected.sort_by_key(|found| topics.contains(&found.key()));
     for found in connected {
         let aged = found.comeback(|key| topics.contains(&key));

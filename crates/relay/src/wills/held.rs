@@ -31,7 +31,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(150);
 /// How much longer a slow broker is read. A closed socket would answer its next packet with a reset, which discards our DISCONNECT.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// For a broker that sends WebSocket pings and does not read the answers.
+/// The most unsent bytes before the connection counts as ended. They pile up if a broker sends
+/// WebSocket pings and does not read the answers.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
 
 /// A permit of the connection limit, released on drop.
@@ -51,7 +52,7 @@ pub trait BrokerTransport: Debug + Send {
     /// Reads once. Returns the part of [`ReadBuffers::plain`] that has MQTT packets, and appends to `replies` what the layers answer.
     ///
     /// # Errors
-    /// That of the socket, or any other if the broker has ended the connection.
+    /// The socket's error, or any other error if the broker has ended the connection.
     fn read(
         &mut self,
         socket: SocketReader<'_>,
@@ -65,13 +66,13 @@ pub trait HeldSocket: Send + 'static {
     /// The socket while it is held.
     type Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin;
 
-    /// Runs on the thread that will read it.
+    /// Turns the socket into a stream. Call it on the thread that will read the stream.
     fn open(self) -> io::Result<Self::Stream>;
 
     /// Whether the broker has ended the connection, even if that has not been read yet.
     fn has_ended(stream: &Self::Stream) -> bool;
 
-    /// For another process. `None`: it cannot move.
+    /// The descriptor of the stream, to hand to another process. `None`: the stream cannot move.
     fn into_descriptor(stream: Self::Stream) -> Option<OwnedFd>;
 }
 
@@ -92,15 +93,18 @@ impl HeldSocket for OwnedFd {
     }
 }
 
-/// The messages for a held client that a plain close might have delivered.
+/// Which messages are lost if the broker sends them into a held connection, although they might
+/// have been delivered after a plain close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LostMessages {
-    /// Its subscriptions end with its connection.
+    /// No message, because the client's subscriptions end with its connection.
     None,
-    /// It has a kept session. The broker may queue messages with QoS 0 for an absent client, or give them to another member of a share
-    /// group that the session joined earlier.
+    /// Messages with QoS 0, because the client has a persistent session. The broker may queue them
+    /// for an absent client, or give them to another member of a share group that the session
+    /// joined earlier.
     AtMostOnce,
-    /// It has subscribed to nothing. So a message is from a subscription that the broker made, perhaps in a share group.
+    /// Every message, because the client has subscribed to nothing. A message is then from a
+    /// subscription that the broker made for it, perhaps in a share group.
     All,
 }
 
@@ -117,15 +121,15 @@ impl LostMessages {
 /// A broker's connection without its client. The broker has only got whole packets.
 #[derive(Debug)]
 pub struct HeldConnection<S = OwnedFd> {
-    /// Non-blocking.
+    /// The non-blocking socket to the broker.
     pub socket: S,
-    /// Its layers.
+    /// The layers between MQTT and the socket, such as TLS and WebSocket.
     pub transport: Box<dyn BrokerTransport>,
-    /// Zero: the broker expects no pings.
+    /// The interval of the pings to the broker. Zero: the broker expects none.
     pub keep_alive: Duration,
     /// The position in the broker's packets, if known.
     pub position: Framer,
-    /// The first of these ends the hold, with the will.
+    /// The messages that the hold would lose. The first of them ends the hold, with the will.
     pub lost: LostMessages,
     /// The broker counts the connection, and so does the tier: a broker is not empty as long as it may publish a will.
     pub slot: Option<Slot>,
@@ -155,7 +159,7 @@ enum Sending {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Received {
     Bytes,
-    /// Among them a message that is now lost.
+    /// Bytes with a message that is now lost, because the broker will not send it again.
     Unrepeatable,
     End,
 }
@@ -211,7 +215,8 @@ impl<S: HeldSocket> HeldConnection<S> {
         broker.unsent.extend(broker.transport.close(ending));
         broker.sending = Sending::Closing;
         let mut has_closed = timeout(CLOSE_TIMEOUT, broker.read_to_end()).await.is_ok();
-        // Before the client picks a broker.
+        // Release the slot before the returning client picks a broker, or its old connection would
+        // count against this one.
         drop(slot);
         if !has_closed {
             ticket.release_waiters();
@@ -235,13 +240,14 @@ impl<S: HeldSocket> BrokerSocket<S> {
         until: Instant,
     ) -> KeptUntil {
         let (wills, number) = (Arc::clone(&ticket.wills), ticket.number);
-        // At once, because the last packet of the client may be as old as its keep-alive.
+        // Ping at once, because the last packet of the client may be as old as its keep-alive.
         let mut ping_at = (!keep_alive.is_zero()).then(now);
         let mut expires_at = Some(until);
         loop {
             let wake_at = ping_at.into_iter().chain(expires_at).min();
             tokio::select! {
-                // A client that waits comes first.
+                // Check for the end of the hold first, because a returning client may be waiting
+                // for it.
                 biased;
                 ending = poll_fn(|task| ticket.poll_ending(task)) => {
                     return if S::has_ended(&self.socket) { KeptUntil::BrokerClosed } else { KeptUntil::Ending(ending) };
@@ -259,7 +265,9 @@ impl<S: HeldSocket> BrokerSocket<S> {
                     match received {
                         Received::End => return KeptUntil::BrokerClosed,
                         Received::Bytes => {}
-                        // After a stall, the client may be back.
+                        // After a stall of this process, the client may be back without our
+                        // knowing. Let the hold expire, so that the members are asked before the
+                        // will is published.
                         Received::Unrepeatable if wills.state.lock().stall.has_stalled(now()) => {
                             expires_at = expires_at.map(|at| at.min(now()));
                         }
@@ -271,7 +279,7 @@ impl<S: HeldSocket> BrokerSocket<S> {
         }
     }
 
-    /// Cancel-safe.
+    /// Sends what is unsent, and reads until the broker closes the connection. Cancel-safe.
     async fn read_to_end(&mut self) {
         while poll_fn(|task| self.poll_transfer(task)).await != Received::End {
             yield_now().await;
@@ -323,7 +331,8 @@ impl<S: HeldSocket> BrokerSocket<S> {
         }
         if self.sending == Sending::Closing {
             self.sending = Sending::Closed;
-            // It never waits. A broker may have closed since it read the last bytes.
+            // A shutdown never waits. Its error is ignored, because the broker may have closed
+            // since it read the last bytes.
             drop(Pin::new(&mut self.socket).poll_shutdown(task));
         }
         Ok(())

@@ -46,7 +46,8 @@ type Report = (Comeback, Instant);
 #[derive(Debug)]
 pub(super) enum HolderMessage {
     Now(ComebackRequest),
-    /// It goes with those that are repeated.
+    /// A comeback that is not urgent, and when its connection began. It is sent with the next
+    /// repetition of the unconfirmed ones.
     Later(Comeback, Instant),
 }
 
@@ -66,7 +67,8 @@ pub(super) async fn send_comebacks(
             wills.tasks.spawn(send_to_holder(Arc::clone(&wills), addr, requests));
             queue
         });
-        // As for the queue before this one.
+        // A full queue drops the comeback, so that one slow holder blocks no other. The holder asks
+        // all members for the client before it publishes a will.
         queue.try_send(request).ok();
     }
 }
@@ -86,7 +88,9 @@ async fn send_to_holder(
         tokio::select! {
             biased;
             Some(sent) = in_flight.next() => {
-                // A later stage follows every CONNECT, so only that is repeated. A repeated topic could cancel a second will.
+                // Repeat only the final stage of a connection, which follows every CONNECT. Repeat
+                // only comebacks with a client id, because a repeated topic could cancel a second
+                // will.
                 let is_final = |(comeback, _): &Report| comeback.stage != ComebackStage::Connecting && comeback.keys.id.is_some();
                 unconfirmed.extend(Vec::into_iter(sent).filter(is_final));
                 unconfirmed.truncate(QUEUED_MAX);
@@ -117,7 +121,8 @@ async fn send_to_holder(
     }
 }
 
-/// Returns what the holder has not confirmed.
+/// Sends unconfirmed comebacks again, if they still concern the holder. Returns those that it has
+/// not confirmed.
 async fn send_again(
     wills: Arc<Wills>,
     holder: WillHolder,
@@ -136,7 +141,9 @@ async fn send_again(
     reports
 }
 
-/// Returns what the holder has not confirmed. No client waits for a holder that is known to be silent.
+/// Sends new comebacks, and passes the holder's replies to the waiting clients. Returns the
+/// comebacks that the holder has not confirmed. No client waits for a holder that is known to be
+/// silent.
 async fn send_batch(
     wills: Arc<Wills>,
     holder: WillHolder,
@@ -159,7 +166,8 @@ async fn send_batch(
     Vec::new()
 }
 
-/// `None`: the holder did not reply in time. The reply of an earlier release is empty.
+/// Reports comebacks to a holder, and returns whether it recognised each. `None`: the holder did
+/// not reply in time. The reply of an earlier release is empty.
 async fn query(
     cluster: &Cluster,
     holder: &WillHolder,
@@ -207,7 +215,7 @@ impl Wills {
         None
     }
 
-    /// `None`: there is no reply.
+    /// Executes another member's request, and returns the reply as text. `None`: there is no reply.
     async fn execute(self: &Arc<Self>, request: WillRequest) -> Option<String> {
         match request {
             WillRequest::Comebacks(comebacks) => Some(json(&self.receive(comebacks).await)),

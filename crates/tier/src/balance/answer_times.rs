@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// Parts of an octave: a value is known to an eighth.
+/// Buckets for each doubling of the duration. With four, a value is known to an eighth.
 const PARTS: u32 = 4;
 
 /// The first bucket ends at 2^8 microseconds, a quarter of a millisecond.
 const FIRST: u32 = 8;
 
-/// The last one begins at 2^26 microseconds, a minute.
+/// The last bucket begins at 2^26 microseconds, about a minute.
 const LAST: u32 = 26;
 
 const BUCKETS: usize = ((LAST - FIRST) * PARTS + 2) as usize;
@@ -37,7 +37,8 @@ impl AnswerTimes {
         let mut new = *self;
         for (count, before) in new.0.iter_mut().zip(&earlier.0) {
             let added = count.wrapping_sub(*before);
-            // Otherwise the broker was dropped and found again, and has started at zero.
+            // A larger difference means that the count went down: the broker was dropped and found
+            // again, and has started at zero. All its answers are new then.
             if added <= u32::MAX / 2 {
                 *count = added;
             }

@@ -7,7 +7,8 @@ use super::join_pace::JoinPace;
 use super::queue::TicketQueue;
 use super::silence::Silence;
 
-/// See the module. Times are on the picker's clock.
+/// The clients that wait for one endpoint's answer or for its capacity. Times are seconds on the
+/// picker's clock.
 #[derive(Clone, Debug)]
 pub(super) struct EndpointBacklog {
     /// Unanswered CONNECTs.

@@ -15,7 +15,9 @@ use crate::members::claims::{CLAIMS_MAX, Claim};
 use crate::members::timing::{CLAIM_GAP_MAX, CLAIM_WAIT, DEAD_AFTER};
 use std::collections::VecDeque;
 
-/// Seconds between claims that are open at the same time. Every answer is a record, and would otherwise begin a new one.
+/// The least time in seconds between the numbering of claims that are open at the same time. A
+/// claim is numbered when a record is made, and every answer to a peer is a record. Without this
+/// pause, each answer would begin a new claim.
 const NUMBERED_APART_S: f64 = 0.003;
 
 /// Late claims in a row after which no client waits. One or two may be a lost datagram.
@@ -33,14 +35,15 @@ pub struct ClaimedClients {
     pub late: u64,
 }
 
-/// How much of the gaps between the endpoints a member may fill.
+/// How much of the gaps a member may fill. An endpoint's gap is the connections that it lacks to be
+/// level with the fullest one, and each member has a share of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Entitlement {
-    /// Its share, as far as the peers' claims leave it.
+    /// The member's share, less what the peers' claims have probably taken of it.
     Unclaimed,
-    /// Its share.
+    /// The member's share of each gap.
     Share,
-    /// All that the claims before this number leave.
+    /// All of the gaps that the claims with numbers before `after` leave.
     All { after: u64 },
 }
 
@@ -55,7 +58,8 @@ pub(super) struct DueClaim {
 
 #[derive(Clone, Copy, Debug)]
 struct OpenClaim {
-    /// `None` until it is published. Until then, further clients join it.
+    /// The claim's place in the order of all members' claims. `None` until it is published. Until
+    /// then, further clients join it.
     number: Option<u64>,
     clients: u32,
     evens_member: bool,
@@ -81,7 +85,7 @@ pub(super) struct Claims {
     taken_number: u64,
     /// Claims that were late since the last one that was answered in time.
     late_in_row: u32,
-    /// When the first of those was made, and how much later the last one.
+    /// When the first of the late claims in a row was made, and how much later the last one.
     late_since: f64,
     late_for_s: f64,
     /// Some claim was answered in time.
@@ -96,7 +100,7 @@ impl Claims {
         self.open.is_empty()
     }
 
-    /// True once for each claim.
+    /// Whether a claim was made since the last call.
     pub(super) fn take_new(&mut self) -> bool {
         std::mem::take(&mut self.has_new)
     }
@@ -119,8 +123,10 @@ impl Claims {
         waits
     }
 
-    /// Tries again when the late answers have come, or the first burst after a stall would not wait, however long ago that was. Between
-    /// distant members, this ends after a second.
+    /// Makes a claim without clients as soon as the late answers have come, to find out whether a
+    /// stall is over. Otherwise the first burst after a stall would not wait, however long ago that
+    /// was. Between distant members, whose answers are always late, these retries end after a
+    /// second.
     pub(super) fn retry_after_stall(&mut self, peers: &Peers, now: f64) {
         let may_be_stall =
             self.late_in_row >= LATE_MAX && self.late_for_s < DEAD_AFTER.as_secs_f64();
@@ -145,14 +151,17 @@ impl Claims {
 
     /// The claims for a record.
     pub(super) fn publish(&mut self, peers: &Peers, now: f64) -> Vec<Claim> {
-        // No client would ask for the end of these.
+        // A claim without clients has nobody who waits for its end, so it is removed here once its
+        // time is over.
         let is_expired = |claim: &OpenClaim| claim.clients == 0 && claim.is_over(now);
         while let Some(expired) =
             self.open.iter().position(is_expired).and_then(|index| self.open.remove(index))
         {
             self.judge(expired, peers, now);
         }
-        // One at a time, because each can cost a connection when the peers compute it from other counts.
+        // Only one open claim may even out this member's own counts. The peers predict its choices
+        // from counts that may be outdated, and each such claim can put the endpoints off by a
+        // connection.
         let may_even = !self.open.iter().any(|claim| claim.evens_member);
         if (self.open.len() == 1 || now - self.numbered_at >= NUMBERED_APART_S)
             && self.open.len() <= CLAIMS_MAX
@@ -182,7 +191,8 @@ impl Claims {
         let entitlement = match answered {
             Some(after) => Entitlement::All { after },
             None if !is_over => return None,
-            // This member stalls. It has answered the claims that it knows, and they have probably taken its share.
+            // The claim was never published, so this member has stalled. It has answered the claims
+            // that it knows, and they have probably taken its share.
             None if oldest.number.is_none() => Entitlement::Unclaimed,
             None => Entitlement::Share,
         };
@@ -235,7 +245,9 @@ impl Claims {
         are_new
     }
 
-    /// A higher number than any of ours was meant for an earlier process, or an earlier pool with this name.
+    /// Whether `peer` has answered the claim with this `number`. An answer with a higher number
+    /// than any of ours does not count: it was meant for an earlier process, or an earlier pool
+    /// with this name.
     fn is_answered(&self, number: u64, peer: &Peer) -> bool {
         (number..=self.last_number).contains(&peer.record.answered)
     }

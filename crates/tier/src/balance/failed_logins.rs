@@ -23,16 +23,20 @@ const THRESHOLD_FACTOR: f64 = 5.0;
 /// How far each accepted client moves the usual number of logins.
 const SMOOTHING: f64 = 0.25;
 
-/// One session counts for so many thresholds at most, or the end of an outage would look usual.
+/// The most logins that one session counts for in the usual number, in multiples of the threshold.
+/// Without this bound, the failures of an outage would look usual after its end.
 const THRESHOLDS_MAX: f64 = 4.0;
 
 /// A problem names a broker that would have accepted so many clients, if it were like the others.
 const MISSED_SESSIONS_MIN: f64 = 5.0;
 
-/// One or two clients may be denied for their ids or certificates, with a password that others share.
+/// The number of clients that must have failed at a broker, with credentials that another broker
+/// then accepted, before a problem names it. One or two clients may be denied for their ids or
+/// certificates, with a password that others share.
 const WRONGED_MIN: usize = 3;
 
-/// So many failed logins of a broker are remembered.
+/// How many failed logins of a broker are remembered, to compare with the logins that other brokers
+/// accept.
 const UNPROVEN_MAX: usize = 64;
 
 /// The logins of one pool at one instance.
@@ -101,7 +105,8 @@ impl LoginEvidence {
             *self = Self { failed_before: pool.failed - 1, ..Self::default() };
         }
         self.failed_here += 1;
-        // Places change slowly, so that a client in a storm still has its own when it tries again.
+        // A full list drops its oldest entry only once in `UNPROVEN_MAX` failures. In a storm, a
+        // client's entry would otherwise be gone before it logs in at another broker.
         if self.unproven.len() == UNPROVEN_MAX
             && self.failed_here.is_multiple_of(UNPROVEN_MAX as u64)
         {

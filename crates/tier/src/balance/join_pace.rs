@@ -23,7 +23,7 @@ const WAIT_MAX_S: f64 = 1.0;
 /// Seconds after which a client no longer waits. Queues are served every few milliseconds.
 const OVERDUE_S: f64 = WAIT_MAX_S - 0.01;
 
-/// The setting, and those who divide it.
+/// The setting `join_rate`, and the number of members that divide it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct JoinRate {
     /// Over the tier; 0 = no limit.
@@ -35,7 +35,7 @@ pub(super) struct JoinRate {
 /// The token bucket of one endpoint on this member.
 #[derive(Clone, Debug)]
 pub(super) struct JoinPace {
-    /// Negative while clients wait for theirs.
+    /// The tokens in the bucket. Negative while clients wait for theirs.
     tokens: f64,
     refilled_at: f64,
     /// When a client last found no token while the endpoint was clearly emptier.
@@ -72,8 +72,9 @@ impl JoinPace {
         has_token
     }
 
-    /// Lets a client that has found no token wait for one, if the endpoint is clearly emptier. Its count includes the clients that still
-    /// wait, so it has only caught up when they have been sent, which takes [`WAIT_MAX_S`] at most.
+    /// Lets a client that has found no token wait for one, if the endpoint is clearly emptier. The
+    /// endpoint's count includes the clients that still wait, so it has only caught up when they
+    /// have been sent, which takes [`WAIT_MAX_S`] at most.
     pub(super) fn borrow(&mut self, is_emptier: bool, has_queue: bool, now: f64) {
         if is_emptier {
             self.emptier_at = now;
@@ -86,7 +87,7 @@ impl JoinPace {
         }
     }
 
-    /// A waiting client has left.
+    /// Returns the token of a waiting client that has left.
     pub(super) fn refund(&mut self) {
         self.tokens += 1.0;
     }

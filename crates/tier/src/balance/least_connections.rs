@@ -18,27 +18,32 @@ use super::unevenness::Unevenness;
 /// A client comes alone if no other came to this member for so many seconds before it.
 const ALONE_AFTER_S: f64 = 0.02;
 
-/// Age in seconds at which the shares follow the own connections. They follow a peer's record at once.
+/// Age in seconds at which the shares are computed again, to follow this member's own connections.
+/// A peer's record has them computed again at once.
 const EXPECT_AFTER_S: f64 = 0.005;
 
-/// Endpoints with the same load take turns. Otherwise all clients that leave before the next one comes would get the same one.
+/// The largest bias, in connections, in favour of the endpoint whose turn it is, so that endpoints
+/// with the same load take turns. Otherwise all clients that leave before the next one comes would
+/// get the same endpoint.
 const TURN: f64 = 0.002;
 
-/// Clients since the peers' last answers that may take a turn early. Further ones make up for the turns that were passed over.
+/// How many clients since the peers' last answers may go to an emptier endpoint before its turn.
+/// Further clients go to the endpoints that were passed over.
 const EARLY_MAX: u32 = 6;
 
-/// Turns by which a connection puts its endpoint back, divided among the members because all may do the same. With 1, simulated turnovers
-/// with late news end up to two connections less level.
+/// By how many turns each connection delays its endpoint while news is late. It is divided among
+/// the members, because all may do the same. With 1, simulated turnovers with late news end up to
+/// two connections less level.
 const TURNS_PER_CONNECTION: f64 = 2.0;
 
 /// The client for which an endpoint is chosen.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Arrival {
-    /// It has just come, and can wait for a claim.
+    /// The client has just come, and can wait for a claim.
     New,
-    /// It cannot wait.
+    /// The client cannot wait for a claim.
     Urgent,
-    /// It has waited with this claim, whose `clients` are those that are left.
+    /// The client has waited with this claim, whose `clients` are those that have no endpoint yet.
     Claimed(DueClaim),
 }
 
@@ -46,7 +51,9 @@ pub(super) enum Arrival {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
     Row(usize),
-    /// The row fills a share and leaves the round as it is. If it ended the round, the endpoints that were due would stay one behind.
+    /// The row gets the client to fill this member's share of its gap, and no turn of the round
+    /// robin is used up. If this ended the round, the endpoints that were due would stay one
+    /// connection behind.
     OutOfTurn(usize),
     /// The row takes its next turn now. The endpoints that were due keep theirs.
     Early(usize),
@@ -95,7 +102,7 @@ pub(super) struct LeastConnections {
     pub(super) claims: Claims,
     /// `None` after a change of endpoints or records.
     expectation: Option<Expectation>,
-    /// The result of [`share::expect_shares`].
+    /// The connections per weight at which an endpoint has no gap, from [`share::expect_shares`].
     top: f64,
     buffers: share::Buffers,
     /// With zones: how many times its share of the connections an endpoint gets from its own zone.
@@ -129,7 +136,8 @@ impl LeastConnections {
         self.expectation = None;
     }
 
-    /// Call this once for each client, before it is chosen for.
+    /// Notes whether a client comes alone or in a burst. Call this once for each client, before its
+    /// endpoint is chosen.
     pub(super) fn arrive(&mut self, table: &mut RowTable, peers: &Peers, now: f64) {
         let was_alone =
             std::mem::replace(&mut self.is_alone, now - self.last_client_at >= ALONE_AFTER_S);
@@ -140,7 +148,8 @@ impl LeastConnections {
         }
     }
 
-    /// `None`: there is no candidate.
+    /// Chooses the endpoint for a client, or lets it wait for a claim. `None`: there is no
+    /// candidate.
     pub(super) fn choose(
         &mut self,
         table: &mut RowTable,
@@ -195,10 +204,13 @@ impl LeastConnections {
         self.choose_without_news(table, peers, candidates, single, now)
     }
 
-    /// Fills the share, and deals further clients in turn. For the first few, the fuller endpoints have their turns later.
+    /// Chooses while the peers' answers are missing: fills this member's share of the gaps, and
+    /// deals further clients in turn. For the first few of those, the fuller endpoints have their
+    /// turns later.
     ///
-    /// Otherwise the fullest one would be due whenever news is late for a moment, because it got none of the clients before. One that has
-    /// just come back loses no clients, so it would keep them all.
+    /// Without that delay, the fullest endpoint would be due whenever news is late for a moment,
+    /// because it got none of the clients before. If it has just come back, it loses no clients, so
+    /// the excess would stay.
     ///
     /// A client goes by the own connections, as behind an independent proxy, only to replace one that has just left that endpoint. Going by
     /// them at other times would fill a gap again that another member has filled for the whole tier. Releases up to 0.2.0 do that wherever
@@ -299,7 +311,7 @@ impl LeastConnections {
             let limit = self
                 .zone_bound
                 .map(|bound| bound * placement::final_level(rows, group, peers, clients));
-            // A client that comes alone is in no claim.
+            // A client that comes alone is in no claim, so the peers reserve nothing for it.
             let own = OwnClaim { number: after, clients: if after == LAST { 0 } else { clients } };
             placement::expect_claims(rows, group, peers, own, limit, &mut self.buffers);
         } else {

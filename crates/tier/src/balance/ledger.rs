@@ -15,9 +15,9 @@ pub(super) struct Ledger {
     pub(super) failures_total: [u64; ConnectFailure::LABELS.len()],
     pub(super) last_success: Option<Instant>,
     pub(super) answer_times: AnswerTimes,
-    /// It has refused its last client.
+    /// The endpoint has refused its last client.
     pub(super) has_refused: bool,
-    /// When the last CONNECT was sent that it has left unanswered.
+    /// When the last CONNECT was sent that the endpoint has left unanswered.
     pub(super) unanswered_at: Option<Instant>,
     /// When an attempt last failed there, or was given up after a wait.
     pub(super) failed_at: Option<Instant>,
@@ -38,13 +38,14 @@ pub struct EndpointTraffic {
     pub pending: u32,
     /// The part of `pending` that waits for capacity and has not been sent to the endpoint yet.
     pub queued: u32,
-    /// CONNECTs since its last answer that are overdue, three at most. With any, it is silent.
+    /// How many CONNECTs since the endpoint's last answer are overdue, three at most. With any, the
+    /// endpoint counts as silent.
     pub overdue: u8,
-    /// When the last CONNECT was sent that it has left unanswered.
+    /// When the last CONNECT was sent that the endpoint has left unanswered.
     pub unanswered_at: Option<Instant>,
     /// The peers' connections, by their last records.
     pub peers: u64,
-    /// Clients sent to it since it was first listed.
+    /// Clients sent to the endpoint since it was first listed.
     pub picks_total: u64,
     /// Ejections since it was first listed.
     pub ejections_total: u64,
@@ -52,11 +53,12 @@ pub struct EndpointTraffic {
     pub failures_total: [u64; ConnectFailure::LABELS.len()],
     /// Failed attempts since the last success, without `ConnectFailure::Local`.
     pub failures_in_row: u32,
-    /// How long it took to answer clients.
+    /// How long the endpoint took to answer clients.
     pub answer_times: AnswerTimes,
     /// When a connection was last established.
     pub last_success: Option<Instant>,
-    /// If all logins fail there: when another endpoint last accepted one of them.
+    /// If all logins fail at this endpoint: when another endpoint last accepted the credentials of
+    /// one of them.
     pub logins_failed_at: Option<Instant>,
 }
 

@@ -15,19 +15,19 @@ use std::net::IpAddr;
 pub struct EndpointLoad {
     /// This member's connections.
     pub own: u32,
-    /// The whole tier's.
+    /// The connections of the whole tier.
     pub tier: u64,
-    /// Its share relative to the others.
+    /// The endpoint's share of the connections, relative to the other endpoints.
     pub weight: u16,
     /// Endpoints with the lowest value get all connections that they have capacity for.
     pub priority: u16,
-    /// The most connections that it may have, over the tier.
+    /// The most connections that the endpoint may have, over the tier.
     pub max: Option<u32>,
-    /// It takes new clients. Others have no share, and their connections stay.
+    /// Whether the endpoint takes new clients. If not, it has no share, and its connections stay.
     pub takes_clients: bool,
     /// The part of `tier` that members of other zones have. 0 without zones.
     pub far: u64,
-    /// This member is one of those.
+    /// Whether this member is in another zone than the endpoint.
     pub is_far: bool,
     /// The part of `tier` that members with a smaller name have, if they are far or near like this one.
     pub preceding: u64,
@@ -103,11 +103,11 @@ pub fn own_part(load: &EndpointLoad, excess: u64) -> u32 {
 /// The fields of a client that affinity can hash.
 #[derive(Clone, Copy, Debug)]
 pub struct AffinityKey<'a> {
-    /// Its address.
+    /// The client's address.
     pub source: IpAddr,
-    /// Its client id.
+    /// The client id from the CONNECT.
     pub client_id: &'a str,
-    /// Its user name.
+    /// The user name from the CONNECT.
     pub user: Option<&'a str>,
 }
 

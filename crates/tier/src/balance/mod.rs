@@ -89,11 +89,12 @@ pub enum Policy {
 pub enum Affinity {
     /// The policy alone decides.
     None,
-    /// The same client id goes to the same endpoint while that keeps the load even.
+    /// Clients with the same client id go to the same endpoint, while that keeps the load even.
     ClientId,
-    /// The same user name.
+    /// Clients with the same user name go to the same endpoint, while that keeps the load even.
     Username,
-    /// The same source address.
+    /// Clients with the same source address go to the same endpoint, while that keeps the load
+    /// even.
     Source,
 }
 
@@ -120,22 +121,22 @@ pub struct PickerSettings {
 /// Whether an endpoint may take new connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Eligibility {
-    /// No: down, full or draining.
+    /// The endpoint takes no new connections: it is down, full or draining.
     Closed,
     /// Ejected, or reported down or draining by other members only: used when no other endpoint takes connections, even busy ones.
     LastResort,
     /// Not proven yet: used when no proven endpoint of its priority or a better one is eligible.
     Unproven,
-    /// Yes, and the next answer decides whether it works.
+    /// The endpoint takes connections, and its next answer decides whether it works.
     Trial,
-    /// Yes, for a part of its share of new connections.
+    /// The endpoint takes only this part of its share of new connections.
     Degraded(ShareFactor),
-    /// Yes.
+    /// The endpoint takes its whole share of new connections.
     Open,
 }
 
 impl Eligibility {
-    /// Clients may queue for it: it is neither closed nor a last resort.
+    /// Whether clients may queue for the endpoint: it is neither closed nor a last resort.
     pub(super) const fn is_good(self) -> bool {
         !matches!(self, Self::Closed | Self::LastResort)
     }
@@ -156,7 +157,7 @@ impl Eligibility {
 pub struct Listing {
     /// The endpoint.
     pub id: EndpointId,
-    /// What is hashed in place of its address.
+    /// The broker's name, which is hashed in place of its address.
     pub name: Option<BrokerName>,
     /// Share of the connections, 1 to 65535; 0 is read as 1.
     pub weight: u16,
@@ -164,7 +165,7 @@ pub struct Listing {
     pub priority: u16,
     /// Connections over the whole tier; `None` takes [`PickerSettings::max_connections`].
     pub max_connections: Option<u32>,
-    /// The verdict.
+    /// Whether the endpoint may take new connections, by its health and the operators' orders.
     pub eligibility: Eligibility,
     /// The broker is a last resort, but serves MQTT: it is full or ejected, or its API is closed.
     pub keeps_sticky_clients: bool,
@@ -202,8 +203,8 @@ pub enum PickRefusal {
 pub enum PickReason {
     /// Least connections per weight over the tier.
     LeastConnections,
-    /// The same among the endpoints of the own zone. A process that takes this connection over reads the more general reason, because
-    /// those of earlier releases do not know this one.
+    /// Least connections among the endpoints of the own zone. It is handed over to a new process as
+    /// `LeastConnections`, because earlier releases do not know this reason.
     #[serde(rename = "LeastConnections", skip_deserializing)]
     OwnZone,
     /// The endpoint's turn.
@@ -216,7 +217,8 @@ pub enum PickReason {
     Affinity,
     /// The only eligible endpoint.
     OnlyOne,
-    /// All were beyond `join_rate`. Only connections that were taken over from an earlier release have this reason.
+    /// All endpoints were beyond `join_rate`. Only connections that were taken over from an earlier
+    /// release have this reason.
     JoinCapped,
     /// No proven endpoint of its priority or a better one was eligible.
     Unproven,

@@ -24,15 +24,15 @@ pub(super) const LAST: u64 = u64::MAX;
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) record: PeerCounts,
-    /// When it took the record, on the picker's clock.
+    /// When the peer took the record, on the picker's clock.
     pub(super) taken_at: f64,
-    /// When it took the last record that showed a new client.
+    /// When the peer took the last record that showed a new client.
     pub(super) dispatched_at: f64,
     /// In this instance's zone, so it prefers the same endpoints.
     pub(super) is_near: bool,
-    /// Its connections on each listed row.
+    /// The peer's connections on each listed row.
     pub(super) by_row: Vec<u32>,
-    /// Its record names exactly the listed rows, as is usual.
+    /// Whether the peer's record names exactly the listed rows, as is usual.
     pub(super) has_all_rows: bool,
 }
 
@@ -41,12 +41,13 @@ impl Peer {
         self.record.claims.as_deref().unwrap_or_default()
     }
 
-    /// Whether it runs a release that makes and answers claims.
+    /// Whether the peer runs a release that makes and answers claims.
     pub(super) const fn knows_claims(&self) -> bool {
         self.record.claims.is_some()
     }
 
-    /// A client raises the rate by one, which otherwise only decays.
+    /// Sets `dispatched_at` if the record shows a new client since the one `before`. A client
+    /// raises the rate by one, and the rate otherwise only decays.
     fn find_dispatch(&mut self, before: Option<&Self>) {
         let decayed =
             before.map_or(0.0, |old| old.record.rate * decay(self.taken_at - old.taken_at));
@@ -57,8 +58,9 @@ impl Peer {
         };
     }
 
-    /// Whether its silence would mean that it has no clients. That holds for a member that knows no claims, because no client waits
-    /// there, and only while it is idle, because a busy one holds its changes back.
+    /// Whether the peer's silence means that it has no clients, so that a claim need not wait for
+    /// its answer. That holds only for a release without claims, where no client waits, and only
+    /// while the peer is idle, because a busy one holds its changes back.
     pub(super) fn is_silently_idle(&self, now: f64) -> bool {
         !self.knows_claims() && now - self.dispatched_at > IDLE_AFTER_S
     }
@@ -81,7 +83,8 @@ impl Peer {
         }
     }
 
-    /// Counts the connections that it has gained since its `earlier` record, for the division of `join_rate`.
+    /// Counts the connections that the peer has gained since its `earlier` record, for the division
+    /// of `join_rate`.
     fn count_joins(&self, earlier: &Self, rows: &mut [Row]) {
         for ((row, count), before) in rows.iter_mut().zip(&self.by_row).zip(&earlier.by_row) {
             if count > before {
@@ -90,7 +93,8 @@ impl Peer {
         }
     }
 
-    /// Adds its counts to the rows, or subtracts them: whole numbers, so no rounding error is left.
+    /// Adds the peer's counts to the rows, or subtracts them: whole numbers, so no rounding error
+    /// is left.
     fn add_to(&self, rows: &mut [Row], sign: f64) {
         for (row, count) in rows.iter_mut().zip(&self.by_row) {
             let sum =
@@ -103,7 +107,7 @@ impl Peer {
 /// How busy some of the peers are.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Activity {
-    /// Their dispatches that no record can show yet, estimated from their rates.
+    /// The peers' dispatches that no record can show yet, estimated from their rates.
     pub(super) unseen: f64,
 }
 
@@ -113,9 +117,9 @@ pub(super) struct Peers {
     all: Vec<Peer>,
     /// The number of peers with a smaller id than this member's.
     rank: usize,
-    /// Connections of the responsive ones on the listed rows.
+    /// The connections of the responsive peers on the listed rows.
     sum: f64,
-    /// Clients in their claims.
+    /// The clients in the claims of the responsive peers.
     waiting_clients: f64,
 }
 
@@ -221,7 +225,7 @@ impl Peers {
         self.sum
     }
 
-    /// Including this one.
+    /// The number of members, including this one.
     pub(super) fn members(&self) -> u32 {
         u32::try_from(self.all.len()).unwrap_or(u32::MAX - 1) + 1
     }

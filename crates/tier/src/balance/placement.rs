@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OwnClaim {
     pub(super) number: u64,
-    /// Those that the peers know of.
+    /// How many of the clients the peers know of, from a published claim.
     pub(super) clients: u32,
 }
 

@@ -43,14 +43,16 @@ impl TicketQueue {
         self.tickets.push_back((ticket, now));
     }
 
-    /// The first client. `is_limited`: the endpoint's unanswered CONNECTs are, so the queue can become long. Then it is the last client.
+    /// Takes the next client, usually the oldest. If unanswered CONNECTs are limited
+    /// (`is_limited`), the queue can become long. Then the newest client is taken, because the old
+    /// ones are about to give up.
     pub(super) fn pop(&mut self, is_limited: bool, now: f64) -> Option<Ticket> {
         let is_long = is_limited && now - self.since()? >= NEWEST_FIRST_AFTER.as_secs_f64();
         let next = if is_long { self.tickets.pop_back() } else { self.tickets.pop_front() };
         next.map(|(ticket, _)| ticket)
     }
 
-    /// False: its turn had come already.
+    /// Removes a client from the queue. Returns `false` if its turn had come already.
     pub(super) fn remove(&mut self, ticket: Ticket) -> bool {
         let at = self.tickets.binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok();
         at.and_then(|at| self.tickets.remove(at)).is_some()

@@ -25,7 +25,7 @@ impl Rate {
         self.updated_at = self.updated_at.max(now);
     }
 
-    /// Takes one back, or what is left of it.
+    /// Takes one dispatch back, or what is left of it after the decay.
     pub(super) fn remove_one(&mut self, now: f64) {
         if self.value > 0.0 {
             self.add(-1.0, now);

@@ -9,13 +9,14 @@ const CATCHING_UP: f64 = 2.0;
 
 const CREDIT_MAX: f64 = 2.0;
 
-/// See the module.
+/// The part of its share of the new clients that an endpoint gets, for each of three causes. The
+/// smallest part applies.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Ration {
     for_slowness: Option<f64>,
     for_silence: Option<f64>,
     for_failed_logins: Option<f64>,
-    /// Dispatches that it may get; every dispatch of the pool adds to it.
+    /// Dispatches that the endpoint may get. Every dispatch of the pool adds to this credit.
     credit: f64,
 }
 
@@ -38,7 +39,8 @@ impl Ration {
         };
     }
 
-    /// A silence begins without credit, so that the device that has found it out gets another broker next.
+    /// Sets the part for silence. A silence begins without credit, so that the client whose CONNECT
+    /// went unanswered gets another broker when it reconnects.
     pub(super) fn follow_silence(&mut self, part: Option<f64>) {
         if self.for_silence.is_none() && part.is_some() {
             self.credit = 0.0;
@@ -46,7 +48,8 @@ impl Ration {
         self.for_silence = part;
     }
 
-    /// The limit begins without credit, too.
+    /// Limits the endpoint to its even share while logins keep failing there, or lifts that limit.
+    /// The limit begins without credit, so that the next client gets another broker.
     pub(super) fn follow_failed_logins(&mut self, is_limited: bool) {
         if is_limited && !self.applies() {
             self.credit = 0.0;

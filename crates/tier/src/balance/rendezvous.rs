@@ -14,7 +14,8 @@ const SEED: u64 = 0x7469_6465_6761_7465;
 /// Relative excess over an even share at which a key moves on to the next endpoint.
 const SLACK: f64 = 0.05;
 
-/// The same for endpoints with few connections, where each one is a larger part.
+/// The excess that replaces [`SLACK`] for endpoints with few connections, where each connection is
+/// a larger part of the share.
 const SLACK_SMALL: f64 = 0.10;
 
 /// Mean connections per endpoint from which [`SLACK`] applies.

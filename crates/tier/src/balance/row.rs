@@ -28,8 +28,10 @@ const UNPROVEN: u32 = 2;
 pub(super) const SILENT: u32 = 1 << 18;
 const LAST_RESORT: u32 = 1 << 19;
 
-/// Among endpoints with equal counts, a member prefers the one where it has fewer than its part. So its own connections are spread like
-/// those of the tier, and its death leaves no gap. Less than half a connection.
+/// The largest bias, in connections, in favour of an endpoint where this member has fewer
+/// connections than its part. So its own connections are spread like those of the tier, and its
+/// death leaves no gap. It is less than half a connection, so that it only decides between
+/// endpoints with equal counts.
 const SHAPE_MAX: f64 = 0.45;
 
 #[derive(Clone, Debug)]
@@ -49,11 +51,12 @@ pub(super) struct Row {
     pub(super) own: u32,
     /// Own connections that have ended and were not replaced. They fade within a second.
     pub(super) vacated: Rate,
-    /// Its clients are part of `own`.
+    /// The clients that wait for this endpoint. They are included in `own`.
     pub(super) backlog: EndpointBacklog,
     /// The precedence without temporary obstacles; [`INELIGIBLE`] if closed.
     base_precedence: u32,
-    /// Its next turn among endpoints that are level; see [`super::table::RowTable::last_turn`].
+    /// The endpoint's next turn among endpoints that are level; see
+    /// [`super::table::RowTable::last_turn`].
     pub(super) next_turn: f64,
     /// Sum over the live peers' records.
     pub(super) peers: f64,
@@ -88,7 +91,8 @@ impl Row {
         (self.total() + self.expected + 0.5) * self.weight_inverse
     }
 
-    /// The same for a member that has `own` connections here, and `part` of all connections.
+    /// [`Row::load`] with a small bias that evens out one member's own connections. That member has
+    /// `own` connections here, and `part` of all connections.
     pub(super) fn shaped_load(&self, own: f64, part: f64) -> f64 {
         let count = self.total() + self.expected;
         let shape = (0.5 * (own - part * count)).clamp(-SHAPE_MAX, SHAPE_MAX);
@@ -126,7 +130,8 @@ impl Row {
         (self.precedence & !SILENT) >> 1
     }
 
-    /// Its precedence without the guesses that move nobody to a backup: a smaller part, a missing proof, and a silence that may be a stall.
+    /// The row's precedence without the guesses that move nobody to a backup: a smaller part, a
+    /// missing proof, and a silence that may be a stall.
     pub(super) fn rank(&self, now: f64) -> u32 {
         let stall = if self.backlog.silence.has_lasted(STALL_MAX, now) { 0 } else { SILENT };
         self.precedence & !(CREDIT_SPENT | UNPROVEN | stall)
@@ -137,7 +142,7 @@ impl Row {
         self.base_precedence >> 2
     }
 
-    /// It serves clients, and few wait for it.
+    /// Whether the endpoint serves clients, and few wait for it.
     pub(super) fn is_calm(&self) -> bool {
         self.precedence < SILENT
             && !self.is_silent()
@@ -155,7 +160,8 @@ impl Row {
         self.follow_silence();
     }
 
-    /// The clients that have queued during what looked like a stall choose again, because a backup may now take them.
+    /// Once a silence has lasted too long for a stall, lets the clients that have queued before
+    /// then choose again, because a backup may now take them.
     pub(super) fn end_stall(&mut self, now: f64) {
         let EndpointBacklog { silence, queue, .. } = &mut self.backlog;
         if silence.has_lasted(STALL_MAX, now)

@@ -81,8 +81,10 @@ pub(super) fn own_share(row: &Row, top: f64) -> f64 {
     lack(top, row, row.total() + row.expected)
 }
 
-/// Whether a whole connection fits into an endpoint's gap. With weights, gaps are fractions. Overfilling one out of turn opens a gap on all
-/// other endpoints, round after round, which the members that it falls to know nothing of.
+/// Whether a whole connection fits into an endpoint's gap. With weights, gaps are fractions. A
+/// connection that overfills one out of turn makes that endpoint the fullest, and so opens a gap on
+/// all others. That would repeat round after round, before the members that get shares of those
+/// gaps know of them.
 pub(super) fn has_room(row: &Row, top: f64) -> bool {
     lack(top, row, row.total()) >= 1.0 - EQUAL
 }

@@ -13,12 +13,13 @@ pub const SILENT_AFTER: Duration = Duration::from_secs(5);
 /// The least part is an eighth. With less, a healthy broker of a quiet fleet waits too long for the client that would clear it.
 const HALVINGS_MAX: usize = 3;
 
-/// Times are seconds on the picker's clock.
+/// The CONNECTs that an endpoint has left unanswered since its last answer. Times are seconds on
+/// the picker's clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Silence {
     /// When the first CONNECTs since the last answer become overdue, in order. Infinite where there are fewer.
     due_at: [f64; HALVINGS_MAX],
-    /// How many of them are.
+    /// How many of the CONNECTs in `due_at` are overdue.
     overdue: u8,
 }
 
@@ -33,7 +34,7 @@ impl Silence {
         self.overdue
     }
 
-    /// Whether the first CONNECT without an answer is that old.
+    /// Whether the first CONNECT without an answer was sent at least `span` ago.
     pub(super) fn has_lasted(&self, span: Duration, now: f64) -> bool {
         now >= self.due_at[0] - SILENT_AFTER.as_secs_f64() + span.as_secs_f64()
     }

@@ -28,7 +28,8 @@ pub(super) struct RowTable {
     last_turn: f64,
     /// The row that took that turn.
     last_index: usize,
-    /// When it came. This dates the ends of connections, which then need no clock. In a turnover, it is a moment ago.
+    /// When the last client was dispatched. This also dates the ends of connections, which then
+    /// need not read the clock. While clients come and go, it is only a moment ago.
     dispatched_at: f64,
     rows: Vec<Row>,
     listed: usize,
@@ -82,7 +83,8 @@ impl RowTable {
         self.last_turn
     }
 
-    /// An endpoint that is new or was ineligible does not catch up on missed turns.
+    /// Uses up the turn of the row at `index`, and advances the round. An endpoint that is new or
+    /// was ineligible does not catch up on missed turns.
     pub(super) fn take_turn(&mut self, index: usize) {
         let row = &mut self.rows[index];
         self.last_turn = row.next_turn.max(self.last_turn);
@@ -90,7 +92,8 @@ impl RowTable {
         self.last_index = index;
     }
 
-    /// The round does not go on, so the endpoints that are passed over catch up.
+    /// Uses up the next turn of the row at `index` without advancing the round, so that the
+    /// endpoints that are passed over catch up.
     pub(super) fn take_turn_early(&mut self, index: usize) {
         let row = &mut self.rows[index];
         row.next_turn = row.next_turn.max(self.last_turn) + row.weight_inverse;
@@ -281,7 +284,8 @@ impl RowTable {
         let rows = self.rows.iter().take_while(|_| self.has_parts);
         for limited in rows.filter(|row| row.failed_logins.is_limited()) {
             let evidence = &mut self.ledgers[limited.key.0 as usize].login_evidence;
-            // A broker that fills gets all good clients, and leaves the others only the bad ones.
+            // Only a session at a fuller broker is evidence against the limited one. An emptier
+            // broker gets all good clients while it fills, and leaves the others only the bad ones.
             if limited.load() < load {
                 evidence.record_session_elsewhere(credentials, now);
             } else {
@@ -360,7 +364,8 @@ impl RowTable {
         (row, ticket)
     }
 
-    /// Only a client that finds no token needs the other rows, so a pick at ordinary rates does not visit them again.
+    /// Takes a token of `join_rate` for a client, or lets it wait for one. Only a client that finds
+    /// no token needs the other rows, so a pick at ordinary rates does not visit them again.
     fn pay_join_rate(&mut self, index: usize, now: f64) {
         if self.rows[index].backlog.pace.take(self.join_rate, now) {
             return;
@@ -519,7 +524,8 @@ impl RowTable {
 
     /// Own connections per endpoint, including vanished ones.
     pub(super) fn counts(&self) -> ConnectionCounts {
-        // Without those, the list need not be sorted and hashed again.
+        // Without vanished endpoints, the list of ids is reused, and need not be sorted and hashed
+        // again.
         let own = self.rows.iter().map(|row| row.own).collect();
         ConnectionCounts::new(self.listed_ids.clone(), own)
             .unwrap_or_else(|| self.rows.iter().map(|row| (row.id, row.own)).collect())

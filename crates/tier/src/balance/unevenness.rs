@@ -10,13 +10,15 @@ use super::row::Row;
 /// Differences up to this part of an endpoint's connections are not worth a claim.
 const SLACK: f64 = 0.0025;
 
-/// Nor are those up to this many connections for each member beyond the third. They come and go while all deal in turn.
+/// Differences up to this many connections for each member beyond the third are not worth a claim.
+/// They come and go while all members deal clients in turn.
 const SLACK_PER_MEMBER: f64 = 0.25;
 
-/// The unfinished rounds of more members cancel each other well enough, and their claims cost more.
+/// The most members with which unfinished rounds are worth a claim. The rounds of more members
+/// cancel each other well enough, and their claims cost more.
 const COARSE_MEMBERS_MAX: u32 = 6;
 
-/// All in connections per weight.
+/// The loads of the emptiest and the fullest endpoint, in connections per weight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Unevenness {
     /// The load of the emptiest endpoint with another half connection.
@@ -29,7 +31,7 @@ pub(super) struct Unevenness {
 }
 
 impl Unevenness {
-    /// `None`: there is no candidate.
+    /// Measures the candidates among `rows`. `None`: there is no candidate.
     pub(super) fn of(rows: &[Row], candidates: Candidates, members: u32) -> Option<Self> {
         let (mut lowest, mut highest, mut step) = (f64::INFINITY, f64::NEG_INFINITY, 0.0);
         for row in rows.iter().filter(|row| candidates.has(row)) {

@@ -234,7 +234,8 @@ fn retries_go_round_the_endpoints_that_refuse_and_pass_over_a_silent_one() {
     }
 }
 
-/// Otherwise a full broker, which is the emptiest, would keep all clients from a healthy one that is taken for silent.
+/// A silent endpoint must get retries. Otherwise a full broker, which is the emptiest, would keep
+/// all clients from a healthy one that is taken for silent.
 #[test]
 fn a_silent_endpoint_gets_its_part_of_the_retries() {
     let mut storm = Storm::new(&[None, None], settings());

@@ -11,7 +11,7 @@ use tidegate_wire::network::Network;
 /// The zone of this instance.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ZoneSettings {
-    /// Its addresses, those of instances and of brokers.
+    /// The networks of the zone, with the addresses of its instances and brokers.
     pub networks: Vec<Network>,
     /// How far above its share of the connections an endpoint may get because it is near: 0.05 for 5 %.
     pub above: f64,
@@ -28,7 +28,7 @@ impl ZoneSettings {
 #[derive(Debug)]
 pub(super) struct OwnZone {
     above: f64,
-    /// That of the peers in this zone.
+    /// The activity of the peers in this zone.
     activity: Activity,
 }
 

@@ -32,20 +32,22 @@ impl MemberStart {
     }
 }
 
-/// Each with the stamp of its last gossiped record that has arrived, or 0.
+/// The members for which a record is meant, each with the stamp of its last gossiped record that
+/// has arrived, or 0.
 pub type Readers = Vec<(MemberStart, u64)>;
 
 /// What a member gossips.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GossipedRecord {
-    /// Its counts, and the health of its brokers.
+    /// The member's counts, and the health of its brokers.
     pub update: MemberUpdate,
-    /// The members for which it is meant.
+    /// The members for which the record is meant.
     pub readers: Readers,
 }
 
 impl GossipedRecord {
-    /// Leaves out pools until it fits. The first to go is a large filter of holds, whose name sorts first. `None`: not even the rest fits.
+    /// Encodes the record, and leaves out pools until it fits. The first to go is a large filter of
+    /// holds, whose name sorts first. `None`: the record is too large even without pools.
     pub fn encode(mut self) -> Option<Vec<u8>> {
         self.update.sections.push(codec::readers_section(&self.readers)?);
         loop {
@@ -59,7 +61,7 @@ impl GossipedRecord {
         }
     }
 
-    /// Its lists of endpoints are stored in `lists`.
+    /// Decodes a record, and stores its lists of endpoints in `lists`.
     pub fn decode(bytes: &[u8], lists: &mut KnownLists) -> Result<Self, DecodeError> {
         let mut update = codec::decode(bytes, lists)?.update;
         let readers = codec::take_readers(&mut update.sections)?;
@@ -70,7 +72,8 @@ impl GossipedRecord {
 /// The readers of this member's record, and when it is renewed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct GossipSchedule {
-    /// With its stamp, and the time until which it is named.
+    /// Each reader with the stamp of its last gossiped record, and the time until which it is
+    /// named.
     readers: BTreeMap<MemberStart, (u64, Instant)>,
     renewed_at: Option<Instant>,
 }

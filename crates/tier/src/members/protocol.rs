@@ -97,7 +97,7 @@ pub struct MemberProtocol {
 }
 
 impl MemberProtocol {
-    /// Has received nothing yet.
+    /// The protocol of an instance that has received nothing yet.
     pub fn new(own_record: OwnRecord, orders: OrderBook, now: Instant) -> Self {
         Self {
             table: MemberTable::new(Arc::clone(own_record.id()), now),
@@ -162,7 +162,8 @@ impl MemberProtocol {
         self.schedule.change(now);
     }
 
-    /// The same, found by checking at intervals: it does not wait for more changes.
+    /// Schedules a push for a change that was found by polling. Unlike [`Self::change`], this does
+    /// not wait for more changes.
     pub fn change_found(&mut self, now: Instant) {
         self.schedule.change(now.checked_sub(PUSH_DELAY).unwrap_or(now));
     }
@@ -178,7 +179,8 @@ impl MemberProtocol {
         self.schedule.change_all(now);
     }
 
-    /// A new process has failed to take over. The members may have its record in place of this one's.
+    /// Announces this instance again after a new process has failed to take over. The members may
+    /// have that process's record in place of this one's.
     pub fn resume(&mut self, now: Instant) {
         self.name_conflicts.expect_later_start();
         self.next_heartbeat_at = now;
@@ -462,13 +464,16 @@ impl MemberProtocol {
     }
 }
 
-/// An answer is not answered, although its records may contain claims: their pushes are.
+/// The answers that `update` calls for: one for the last claim of each pool. An update that is
+/// itself an answer gets none, even if it contains claims. Those are answered when their own push
+/// arrives.
 fn answers_to(update: &MemberUpdate) -> Vec<Answer> {
     let pools = update.pools.iter().filter(|_| update.answers.is_empty());
     pools.filter_map(|(pool, record)| Some(Answer::new(pool, record.facts.last_claim()?))).collect()
 }
 
-/// By the wall clock, so that all members send at the same time and are read together. If their clocks differ, only that is lost.
+/// The time until the next heartbeat. Heartbeats follow the wall clock, so that all members send at
+/// the same time and are read in one batch. If their clocks differ, only that saving is lost.
 fn until_next_heartbeat(unix_ms: u64) -> Duration {
     let interval_ms = u64::try_from(HEARTBEAT_INTERVAL.as_millis()).unwrap_or(u64::MAX);
     let rest = Duration::from_millis(interval_ms - unix_ms % interval_ms);

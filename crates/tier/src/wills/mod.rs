@@ -1,6 +1,7 @@
 //! When the hold of a will ends, and how. A hold keeps a broker's connection open after a planned close, until the client is back.
 //!
-//! The last word must be true: in doubt before the client is back, the will is published, and once it is back, never.
+//! What subscribers learn last about a client must be true. So in doubt, the will is published
+//! before the client is back, and never after that.
 //!
 //! | a CONNECT has | the hold ends |
 //! |---|---|
@@ -31,21 +32,22 @@ use xxhash_rust::xxh3::Xxh3Default;
 pub struct WillKey(pub NonZeroU64);
 
 impl WillKey {
-    /// Of a client id. `None`: it is empty, so it identifies no client.
+    /// The key of a client id. `None`: the id is empty, so it identifies no client.
     pub fn of_id(client_id: &str) -> Option<Self> {
         (!client_id.is_empty()).then(|| Self::of([Some(client_id.as_bytes())]))
     }
 
-    /// Of a will's topic.
+    /// The key of a will's topic.
     pub fn of_topic(topic: &[u8]) -> Self {
         Self::of([None, Some(topic)])
     }
 
-    /// Of these parts, in order.
+    /// The key of these parts, in order.
     pub fn of<const PARTS: usize>(parts: [Option<&[u8]>; PARTS]) -> Self {
         let mut hasher = Xxh3Default::new();
         for part in parts {
-            // With its length, so that no two clients have the same text in different parts.
+            // Hash the length, too, so that the same text divided differently among the parts gives
+            // another key.
             let length = part.map_or(u64::MAX, |part| part.len() as u64);
             hasher.update(&length.to_le_bytes());
             hasher.update(part.unwrap_or_default());
@@ -54,14 +56,15 @@ impl WillKey {
     }
 }
 
-/// Whose client it is. Brokers may keep the clients of their tenants apart, so that equal client ids and topics mean nothing.
+/// The tenant to which a client belongs. Brokers may keep the clients of their tenants apart, so
+/// that equal client ids and topics mean nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Tenant(WillKey, Option<WillKey>);
 
 /// What a client says about its [`Tenant`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TenantNames<'a> {
-    /// From its CONNECT.
+    /// The user name from the client's CONNECT.
     pub user: Option<&'a str>,
     /// The common name of its certificate.
     pub certificate: Option<&'a str>,
@@ -72,7 +75,8 @@ pub struct TenantNames<'a> {
 }
 
 impl Tenant {
-    /// By user name and certificate. For a client that has neither, by server name and pool.
+    /// Identifies a tenant by user name and certificate, or, for a client that has neither, by
+    /// server name and pool.
     pub fn of(names: TenantNames<'_>) -> Self {
         let [user, certificate, server] =
             [names.user, names.certificate, names.server].map(|name| name.map(str::as_bytes));
@@ -89,17 +93,19 @@ impl Tenant {
     }
 }
 
-/// What a client is recognised by. Of the earlier releases, c892cfc knows only `login`, and 8d595452 no `tenant`.
+/// The hashes by which a client is recognised. Earlier builds send fewer: commit c892cfc only
+/// `login`, and commit 8d595452 no `tenant`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientKeys {
-    /// Its client id.
+    /// The hash of the client id.
     pub id: Option<WillKey>,
     /// Client id, user name, password and the common name of its certificate. With the password, an attacker cannot suppress a will by a
     /// CONNECT that the broker then refuses.
     pub login: Option<WillKey>,
     /// The topic of its will.
     pub topic: Option<WillKey>,
-    /// If it is unknown on either side, it is taken to be the same.
+    /// The client's tenant. If it is unknown on either side of a comparison, it is taken to be the
+    /// same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<Tenant>,
     /// The pool and the broker that have accepted the client, for the job that has moved it.
@@ -124,9 +130,9 @@ fn is_same(one: Option<WillKey>, other: Option<WillKey>) -> bool {
 /// A client that was closed on purpose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClosedClient {
-    /// What it is recognised by.
+    /// What the client is recognised by.
     pub keys: ClientKeys,
-    /// Its will is retained.
+    /// Whether the client's will is retained.
     pub is_retained: bool,
     /// The broker would publish its will some time after the end of the connection.
     pub has_delay: bool,
@@ -136,9 +142,9 @@ pub struct ClosedClient {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "SentComeback", into = "SentComeback")]
 pub struct Comeback {
-    /// From its CONNECT.
+    /// The keys from the new connection's CONNECT.
     pub keys: ClientKeys,
-    /// How far it has come.
+    /// How far the new connection has come.
     pub stage: ComebackStage,
 }
 
@@ -191,22 +197,25 @@ impl Comeback {
         Self { stage: ComebackStage::Denied, ..Self::unserved(id) }
     }
 
-    /// What the holds of its client id are told. `None`: it has no id.
+    /// This comeback as it is reported to the holds of its client id. `None`: it has no id.
     pub fn by_id(self) -> Option<Self> {
         self.keys.id?;
-        // A waiting CONNECT is compared as a whole. Later, a topic would be searched for.
+        // Keep the topic only while the CONNECT waits, when it shows whether the will has changed.
+        // At a later stage it would also end the holds of other clients with that topic.
         let topic = self.keys.topic.filter(|_| self.stage == ComebackStage::Connecting);
         Some(Self { keys: ClientKeys { topic, ..self.keys }, ..self })
     }
 
-    /// What the holds of its will's topic are told, if none knew its id. `None`: it has no will, or was refused.
+    /// This comeback as it is reported to the holds of its will's topic, if no hold knew its id.
+    /// `None`: it has no will, or was refused.
     pub fn by_topic(self) -> Option<Self> {
         let keys = ClientKeys { id: None, login: None, ..self.keys };
         let by_topic = Self { keys, ..self };
         by_topic.searched_topic().map(|_| by_topic)
     }
 
-    /// The topic by which it may end a hold. 8d595452 reports an accepted client by id and topic at once.
+    /// The topic by which this comeback may end a hold. Builds of commit 8d595452 report an
+    /// accepted client by id and topic at once.
     fn searched_topic(&self) -> Option<WillKey> {
         self.keys.topic.filter(|_| match self.stage {
             ComebackStage::Connecting => self.keys.id.is_none(),
@@ -219,7 +228,7 @@ impl Comeback {
 /// How far a [`Comeback`] has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ComebackStage {
-    /// Its CONNECT waits for the end of the hold.
+    /// The client's CONNECT waits for the end of the hold.
     Connecting,
     /// A broker has accepted it.
     Accepted,
@@ -253,9 +262,12 @@ impl ClosedClient {
         let replaces_will = self.is_retained && is_same(own.topic, comeback.searched_topic());
         match comeback.stage {
             ComebackStage::Connecting if is_unchanged => Some(HoldEnding::Disconnect),
-            // It may be another device, whose will must not be lost. Or it is the same one, which the will must not follow.
+            // In another tenant, this may be another device, and then the will must not be lost. If
+            // it is the same device, the will must not arrive after its return. Publishing at once
+            // is right for both.
             _ if own.is_other_tenant(new) && (is_client || replaces_will) => Some(HoldEnding::Will),
-            // A delayed will would follow the client's new connection.
+            // A changed client gets its will published before its CONNECT goes on. A will with a
+            // delay stays held, because it would arrive after the new connection.
             ComebackStage::Connecting if is_client && !self.has_delay => Some(HoldEnding::Will),
             ComebackStage::Accepted if is_client || replaces_will => Some(HoldEnding::Disconnect),
             ComebackStage::NotAccepted if is_client => Some(HoldEnding::Will),

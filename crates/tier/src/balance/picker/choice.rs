@@ -69,7 +69,8 @@ impl Picker {
         rows[index].evaluate(&[]).map(|_| index)
     }
 
-    /// `None`: no endpoint has the precedence.
+    /// Chooses for a client that strict affinity does not bind to a broker. `None`: no endpoint has
+    /// the surveyed precedence.
     fn choose_freely(
         &mut self,
         client: Arrival,
@@ -86,7 +87,8 @@ impl Picker {
         self.choose_by_policy(client, now, request, precedence)
     }
 
-    /// The same as without backups, while the main endpoints may only stall.
+    /// Surveys the endpoints again, without the guesses that must move nobody to a backup. While
+    /// the main endpoints may only be stalling, the result is the same as if there were no backups.
     #[inline(never)]
     fn survey_before_backups(&self, now: f64) -> Option<Survey> {
         let rows = self.table.listed().iter();
@@ -208,7 +210,8 @@ impl Picker {
         self.choose_least(client, now, all)
     }
 
-    /// Call it after the choice of `index`, which updates what is expected there.
+    /// Whether the near endpoint at `index` may take this client without exceeding the bound of its
+    /// zone. Call it after the choice of `index`, which updates what is expected there.
     fn has_room_in_zone(&self, client: Arrival, index: usize) -> bool {
         let rows = self.table.listed();
         let (known, expected) = match client {

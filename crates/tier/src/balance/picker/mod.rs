@@ -158,8 +158,10 @@ impl Picker {
         self.pick_for(Arrival::Urgent, now, request)?.ok_or(PickRefusal::NoEndpoint)
     }
 
-    /// The same for a client that may wait for the peers' news. `None`: it does, and [`Picker::serve_claims`] returns its result within
-    /// [`CLAIM_WAIT`](crate::members::timing::CLAIM_WAIT). A client that an endpoint has failed does not wait.
+    /// Chooses like [`Picker::pick`], for a client that may wait for the peers' news. `None`: it
+    /// waits, and [`Picker::serve_claims`] returns its result within
+    /// [`CLAIM_WAIT`](crate::members::timing::CLAIM_WAIT). A client that an endpoint has failed
+    /// does not wait.
     ///
     /// # Errors
     /// The [`PickRefusal`] that ends soonest.
@@ -178,7 +180,8 @@ impl Picker {
     /// [`Picker::set_peers`], and when a client has waited its time. It may make a new claim.
     pub fn serve_claims(&mut self, now: Instant, served: &mut Vec<Result<Pick, PickRefusal>>) {
         let now = self.seconds(now);
-        // Least connections needs nothing of a client. After a reload to another policy, these few get the same hash.
+        // Only least connections makes claims, and it needs no address or key of a client. If a
+        // reload has just switched to a hash, these few clients all get the same one.
         let source = Ipv4Addr::UNSPECIFIED.into();
         let request =
             PickRequest { excluded: &[], source, route_key: None, allows_last_resort: false };
@@ -197,7 +200,7 @@ impl Picker {
         self.least.claims.served
     }
 
-    /// True once for each new claim. Send a record at once then.
+    /// Whether a claim was made since the last call. If so, send a record at once.
     pub fn take_new_claim(&mut self) -> bool {
         self.least.claims.take_new()
     }
@@ -323,7 +326,8 @@ impl Picker {
         }
     }
 
-    /// Gives silent endpoints their smaller parts. Returns when to call it again.
+    /// Reduces the parts of the new clients that silent endpoints get, as their CONNECTs become
+    /// overdue. Returns when to call it again.
     pub fn review_silence(&mut self, now: Instant) -> Option<Instant> {
         self.review_at = self.table.review_silence(self.seconds(now));
         // A little later, so that rounding cannot make the call come too early.
@@ -338,7 +342,8 @@ impl Picker {
         }
     }
 
-    /// A login has ended without a session, in whatever way. With affinity, that changes nothing.
+    /// Records a login that has ended without a session, in whatever way. It is ignored with
+    /// affinity or `source_hash`, where a failing broker attracts no further clients.
     pub fn record_failed_login(
         &mut self,
         key: SlotKey,
@@ -472,8 +477,10 @@ impl Picker {
         self.table.release(key, true)
     }
 
-    /// Another endpoint accepted the same client, so the suspected one was at fault. `false`: it has answered a client since `failed_at`, so
-    /// the failure is in no row. When a common outage ends, all refusals of its last moment would otherwise eject their brokers.
+    /// Counts a suspected failure against its endpoint, because another endpoint has accepted the
+    /// same client. Returns `false`, and counts nothing, if the endpoint has answered a client
+    /// since `failed_at`. When a common outage ends, all refusals of its last moment would
+    /// otherwise eject their brokers.
     pub fn blame(&mut self, id: EndpointId, failed_at: Instant) -> bool {
         let is_current = |key: &SlotKey| self.table.ledger(*key).last_success <= Some(failed_at);
         let key = self.table.key_of(id).filter(is_current);

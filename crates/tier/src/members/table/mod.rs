@@ -38,7 +38,7 @@ pub enum ApplyOutcome {
     Merged(Staleness),
     /// The message is from an old generation.
     Outdated,
-    /// It has our own name: our own echo, or another instance with the same name.
+    /// The message has our own name: it is our own echo, or from a namesake.
     Own,
     /// The table is full.
     Refused,
@@ -162,8 +162,9 @@ impl MemberTable {
         ApplyOutcome::Merged(news)
     }
 
-    /// Applies a gossiped record like one that another member has relayed. `made_after` is `None` if it is not meant for this member. One
-    /// that does not count only does so by a recent record from after its loss.
+    /// Applies a gossiped record like one that another member has relayed. `made_after` is `None`
+    /// if it is not meant for this member. An unknown or lost member only begins to count by a
+    /// recent record from after its loss, because gossip keeps delivering those of dead members.
     pub fn apply_gossip(
         &mut self,
         update: MemberUpdate,
@@ -181,7 +182,7 @@ impl MemberTable {
         let Some(made_after) = made_after else {
             return Staleness::No;
         };
-        // Our record has gone there, and this one has come back.
+        // Twice the validity, because our record had to travel there, and this one back.
         let is_recent = now < made_after + 2 * GOSSIP_VALID_FOR;
         let id: Arc<str> = Arc::from(update.id.as_str());
         let is_new =
@@ -310,7 +311,7 @@ impl MemberTable {
                 && entry.silence(now) >= DEAD_AFTER
                 && entry.may_query(now, RECORD_QUERY_INTERVAL);
         }
-        // All others name it, and one reply is enough.
+        // Every other member names the unknown one in its heartbeats, so ask only one of them.
         self.queried.retain(|(_, at)| now.saturating_duration_since(*at) < RECORD_QUERY_INTERVAL);
         let is_new = self.queried.iter().all(|(queried, _)| *queried != tag);
         if is_new {
@@ -543,7 +544,7 @@ impl MemberTable {
         counting.map(|entry| entry.addr).collect()
     }
 
-    /// The addresses for a heartbeat: the same, duplicates, and sometimes lost members.
+    /// The addresses for a heartbeat: members that count, duplicates, and sometimes lost members.
     pub fn heartbeat_targets(&mut self, now: Instant) -> Vec<SocketAddr> {
         let mut targets = self.targets();
         let duplicates = self.members.values().filter_map(|entry| entry.duplicate);
@@ -554,7 +555,8 @@ impl MemberTable {
         if due {
             self.tried_at = Some(now);
         }
-        // One whose gossip arrives may receive us, and would lose us again between two rare heartbeats.
+        // A lost member whose gossip arrives gets every heartbeat. It may receive us, and would
+        // lose us again between two rare ones.
         let lost = self.members.values().filter(|entry| entry.state() == MemberState::Lost);
         targets.extend(
             lost.filter(|entry| due || entry.has_recent_gossip(now)).map(|entry| entry.addr),
