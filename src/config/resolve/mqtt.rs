@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tidegate_relay::relay::MqttRules;
 use tidegate_runtime::units::format_duration;
-use tidegate_wire::mqtt::guard::PacketLimits;
+use tidegate_wire::mqtt::inspection::PacketLimits;
 use tidegate_wire::mqtt::rewrite::{TemplateError, TemplateField};
 use tidegate_wire::mqtt::{DenyRules, Pattern, Rewrite, Template, Version};
 

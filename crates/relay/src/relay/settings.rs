@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_wire::mqtt::guard::PacketLimits;
+use tidegate_wire::mqtt::inspection::PacketLimits;
 use tidegate_wire::mqtt::{DenyRules, Rewrite};
 use tidegate_wire::network::Network;
 use tidegate_wire::tls::key_usage::KEY_BYTES_MAX;

@@ -2,10 +2,10 @@
 //!
 //! Decoded values borrow from the input, and allocations do not grow with it. References are to MQTT 5.0 and MQTT 3.1.1 (OASIS), and to
 //! MQTT 3.1 (IBM) where it differs. Reading order: [`connect`] (with [`connect_error`], [`violation`] and [`refusal`]), [`reply`],
-//! [`property`], [`fixed_header`]. [`deny`], [`rewrite`] and [`guard`] implement rules of the operator. [`pub_sub`] is for the
+//! [`property`], [`fixed_header`]. [`deny`], [`rewrite`] and [`inspection`] implement rules of the operator. [`pub_sub`] is for the
 //! routing probe.
 //!
-//! Later packets are forwarded without decoding, except for the limits of [`guard`]. Packets are rejected only if they cannot be decoded.
+//! Later packets are forwarded without decoding, except for the limits of [`inspection`]. Packets are rejected only if they cannot be decoded.
 //! Client and broker enforce the rest of the specification: a client id that is too long for MQTT 3.1, reserved bits and invalid UTF-8
 //! reach the broker, and properties that a CONNACK must not have reach the client.
 
@@ -21,7 +21,7 @@ pub mod connect_error;
 pub mod deny;
 pub mod disconnect;
 pub mod fixed_header;
-pub mod guard;
+pub mod inspection;
 pub mod packet_part;
 pub mod pattern;
 pub mod property;
@@ -43,7 +43,9 @@ pub use connect_error::ConnectError;
 pub use deny::{Denial, DenyRules};
 pub use disconnect::{DISCONNECT, EarlyPacket, PINGREQ, disconnect};
 pub use fixed_header::FixedHeader;
-pub use guard::{Breach, Framer, GuardAction, GuardVerdict, PacketGuard, PacketLimits};
+pub use inspection::{
+    Breach, Framer, InspectionAction, InspectionVerdict, PacketInspector, PacketLimits,
+};
 pub use packet_part::{PacketPart, Subscription};
 pub use pattern::Pattern;
 pub use property::{Properties, Property, PropertyValue};

@@ -18,7 +18,7 @@ use tidegate_tier::closing::goodbye::{Flow, FlowState, PacketPosition};
 use tidegate_tier::sockets::reset::SentPackets;
 use tidegate_wire::buffers::{ReadBuffers, Scratch, with_scratch};
 use tidegate_wire::mqtt::DISCONNECT;
-use tidegate_wire::mqtt::guard::Framer;
+use tidegate_wire::mqtt::inspection::Framer;
 
 /// A poll ends after this many bytes, so that a bulk transfer leaves time for other connections. The last read or pipe may exceed it. A
 /// small read counts as a full one.

@@ -30,7 +30,7 @@ use tidegate_tier::closing::goodbye::{CloseKind, CloseStep, ClosingConnection, H
 use tidegate_tier::wills::ClosedClient;
 use tidegate_tier::wills::table::HoldOutcome;
 use tidegate_wire::buffers::with_scratch;
-use tidegate_wire::mqtt::guard::Framer;
+use tidegate_wire::mqtt::inspection::Framer;
 use tidegate_wire::mqtt::{self, DISCONNECT, Subscription};
 
 /// Time for the client to take the rest of a packet, and then to notice the end.

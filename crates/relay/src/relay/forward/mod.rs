@@ -47,7 +47,7 @@ use stream::Stream;
 use tidegate_brokers::pool::Slot;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::sockets::reset::SentPackets;
-use tidegate_wire::mqtt::guard::Breach;
+use tidegate_wire::mqtt::inspection::Breach;
 
 /// After a failure: time for the other side to read what is left and to close.
 const LINGER: Duration = Duration::from_secs(1);

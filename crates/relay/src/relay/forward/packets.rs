@@ -9,14 +9,16 @@ use crate::relay::guard::ConnectionGuard;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use tidegate_wire::mqtt::Version;
-use tidegate_wire::mqtt::guard::{Breach, Framer, GuardAction, PacketGuard, PacketLimits};
+use tidegate_wire::mqtt::inspection::{
+    Breach, Framer, InspectionAction, PacketInspector, PacketLimits,
+};
 use tokio::time::Instant;
 
 /// The packet limits of one connection, see the module.
 #[derive(Debug)]
 pub(crate) struct PacketLimiter {
     limits: Arc<PacketLimits>,
-    checker: PacketGuard,
+    inspector: PacketInspector,
     /// Until this is over, the client is not read.
     pause: Option<Timer>,
     breach: Option<Breach>,
@@ -34,7 +36,7 @@ impl PacketLimiter {
         };
         Some(Box::new(Self {
             limits: Arc::clone(limits),
-            checker: PacketGuard::new(version, Instant::now().into_std()),
+            inspector: PacketInspector::new(version, Instant::now().into_std()),
             pause: None,
             breach: None,
         }))
@@ -43,13 +45,13 @@ impl PacketLimiter {
     /// Continues where another process stopped. A pause is not carried over.
     pub(crate) fn resume(&mut self, position: &LimiterPosition) {
         let now = Instant::now().into_std();
-        self.checker.resume(position.client, now);
+        self.inspector.resume(position.client, now);
     }
 
     /// `broker`: the position in the packets of the other side, if they are followed.
     pub(crate) fn position(&self, broker: Option<Framer>) -> LimiterPosition {
         LimiterPosition {
-            client: self.checker.position(),
+            client: self.inspector.position(),
             broker: broker.unwrap_or_else(Framer::begin),
         }
     }
@@ -57,23 +59,23 @@ impl PacketLimiter {
     /// Returns how many of the client's bytes may be forwarded.
     pub(crate) fn check(&mut self, bytes: &[u8], guard: &ConnectionGuard) -> usize {
         let now = Instant::now();
-        let verdict = self.checker.evaluate(&self.limits, bytes, now.into_std());
+        let verdict = self.inspector.evaluate(&self.limits, bytes, now.into_std());
         self.apply(verdict.action, now, guard);
         verdict.pass
     }
 
-    fn apply(&mut self, action: GuardAction, now: Instant, guard: &ConnectionGuard) {
+    fn apply(&mut self, action: InspectionAction, now: Instant, guard: &ConnectionGuard) {
         match action {
-            GuardAction::Continue => {}
-            GuardAction::Wait(_) | GuardAction::Close(_) if self.limits.shadow => {
+            InspectionAction::Continue => {}
+            InspectionAction::Wait(_) | InspectionAction::Close(_) if self.limits.shadow => {
                 record_shadowed(action, guard);
             }
-            GuardAction::Wait(span) => {
+            InspectionAction::Wait(span) => {
                 guard.context.tallies.packets_delayed.add(1);
                 self.pause = Some(guard.connection.waker.pause(now + span));
                 guard.postpone_idle(span);
             }
-            GuardAction::Close(breach) => self.breach = Some(breach),
+            InspectionAction::Close(breach) => self.breach = Some(breach),
         }
     }
 
@@ -82,13 +84,13 @@ impl PacketLimiter {
     pub(crate) fn spliceable(&self) -> usize {
         let at_once = self.limits.bytes_per_second.filter(|_| !self.limits.shadow);
         let at_once = at_once.map_or(u32::MAX, NonZeroU32::get);
-        self.checker.skippable().min(at_once as usize)
+        self.inspector.skippable().min(at_once as usize)
     }
 
     /// Counts bytes that were forwarded without a check.
     pub(crate) fn skip(&mut self, bytes: usize, guard: &ConnectionGuard) {
         let now = Instant::now();
-        let action = self.checker.skip(&self.limits, bytes, now.into_std());
+        let action = self.inspector.skip(&self.limits, bytes, now.into_std());
         self.apply(action, now, guard);
     }
 
@@ -110,9 +112,9 @@ impl PacketLimiter {
 }
 
 /// In shadow mode violations are only counted and logged.
-fn record_shadowed(action: GuardAction, guard: &ConnectionGuard) {
+fn record_shadowed(action: InspectionAction, guard: &ConnectionGuard) {
     guard.context.tallies.packets_excused.add(1);
-    let GuardAction::Close(breach) = action else {
+    let InspectionAction::Close(breach) = action else {
         return;
     };
     let connection = &guard.connection;

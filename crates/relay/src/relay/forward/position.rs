@@ -1,7 +1,7 @@
 //! The position of a connection within WebSocket frames and packets. It lets another process continue in the middle of one.
 
 use serde::{Deserialize, Serialize};
-use tidegate_wire::mqtt::guard::{self, Framer};
+use tidegate_wire::mqtt::inspection::{self, Framer};
 use tidegate_wire::websocket;
 
 /// Version of the layout of `RelayPosition` and everything in it; change it with the layout. Processes with different versions only move
@@ -22,7 +22,7 @@ pub(crate) struct RelayPosition {
 /// For a client with packet limits.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LimiterPosition {
-    pub(crate) client: guard::GuardPosition,
+    pub(crate) client: inspection::InspectorPosition,
     /// The position in what the client is sent.
     pub(crate) broker: Framer,
 }

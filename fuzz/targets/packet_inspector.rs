@@ -1,5 +1,5 @@
 //! Packet limits: the result does not depend on how reads split the stream. The accepted part ends at a packet boundary, and bytes may
-//! bypass the guard when it allows that.
+//! bypass the inspector when it allows that.
 //!
 //! The first byte of the input selects the version and the limits, the second one the size of the reads.
 
@@ -10,7 +10,8 @@ use libfuzzer_sys::fuzz_target;
 use std::num::NonZeroU32;
 use std::time::Instant;
 use tidegate_wire::mqtt::{
-    Breach, Decoded, EarlyPacket, FixedHeader, GuardAction, PacketGuard, PacketLimits, Version,
+    Breach, Decoded, EarlyPacket, FixedHeader, InspectionAction, PacketInspector, PacketLimits,
+    Version,
 };
 
 fuzz_target!(|input: &[u8]| {
@@ -22,7 +23,7 @@ fuzz_target!(|input: &[u8]| {
     let early = EarlyPacket::find(&stream[..size.min(stream.len())]);
     assert!(early.is_none() || early == EarlyPacket::find(stream), "later bytes change nothing");
     let now = Instant::now();
-    let start = (PacketGuard::new(version, now), now);
+    let start = (PacketInspector::new(version, now), now);
     let whole = judge(start, &limits, stream, usize::MAX, false);
     let tried = PacketLimits { shadow: true, ..limits.clone() };
     let told = judge(start, &tried, stream, usize::MAX, false);
@@ -62,11 +63,11 @@ struct Judged {
     passed: usize,
     /// Sorted.
     breaches: Vec<Breach>,
-    guard: PacketGuard,
+    inspector: PacketInspector,
 }
 
 fn judge(
-    (mut guard, now): (PacketGuard, Instant),
+    (mut inspector, now): (PacketInspector, Instant),
     limits: &PacketLimits,
     mut stream: &[u8],
     size: usize,
@@ -77,20 +78,20 @@ fn judge(
     let mut empty = if limits.shadow { Breach::ALL.len() } else { 0 };
     while !stream.is_empty() || empty > 0 {
         let size = size.min(stream.len());
-        let unseen = guard.skippable().min(size);
+        let unseen = inspector.skippable().min(size);
         if skips && unseen > 0 {
-            assert_eq!(guard.skip(limits, unseen, now), GuardAction::Continue);
+            assert_eq!(inspector.skip(limits, unseen, now), InspectionAction::Continue);
             passed += unseen;
             stream = &stream[unseen..];
             continue;
         }
         empty -= usize::from(stream.is_empty());
-        let verdict = guard.evaluate(limits, &stream[..size], now);
+        let verdict = inspector.evaluate(limits, &stream[..size], now);
         passed += verdict.pass;
         match verdict.action {
-            GuardAction::Continue => {}
-            GuardAction::Wait(wait) => panic!("waits {wait:?}"),
-            GuardAction::Close(breach) => breaches.push(breach),
+            InspectionAction::Continue => {}
+            InspectionAction::Wait(wait) => panic!("waits {wait:?}"),
+            InspectionAction::Close(breach) => breaches.push(breach),
         }
         if !limits.shadow && !breaches.is_empty() {
             break;
@@ -99,7 +100,7 @@ fn judge(
         stream = &stream[size..];
     }
     breaches.sort_unstable_by_key(|breach| breach.label());
-    Judged { passed, breaches, guard }
+    Judged { passed, breaches, inspector }
 }
 
 fn limits(choice: u8) -> PacketLimits {

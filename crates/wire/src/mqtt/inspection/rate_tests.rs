@@ -11,15 +11,15 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn reads_in_a_minute(limits: &PacketLimits, read: &[u8]) -> usize {
     let start = Instant::now();
     let (mut now, mut reads) = (start, 0);
-    let mut guard = PacketGuard::new(Version::V311, start);
+    let mut inspector = PacketInspector::new(Version::V311, start);
     while now < start + MINUTE {
         reads += 1;
-        let verdict = guard.evaluate(limits, read, now);
+        let verdict = inspector.evaluate(limits, read, now);
         assert_eq!(verdict.pass, read.len());
         match verdict.action {
-            GuardAction::Continue => {}
-            GuardAction::Wait(wait) => now += wait,
-            GuardAction::Close(breach) => panic!("{breach:?}"),
+            InspectionAction::Continue => {}
+            InspectionAction::Wait(wait) => now += wait,
+            InspectionAction::Close(breach) => panic!("{breach:?}"),
         }
     }
     reads
@@ -61,10 +61,13 @@ fn skipped_bytes_count_for_the_rate() {
     let now = Instant::now();
     let limits =
         PacketLimits { bytes_per_second: NonZeroU32::new(1000), ..PacketLimits::default() };
-    let mut guard = PacketGuard::new(Version::V5, now);
-    guard.evaluate(&limits, b"\x30\xff\xff\x7f", now);
-    assert_eq!(guard.skip(&limits, 996, now), GuardAction::Continue);
-    assert_eq!(guard.skip(&limits, 10_000, now), GuardAction::Wait(Duration::from_secs(10)));
+    let mut inspector = PacketInspector::new(Version::V5, now);
+    inspector.evaluate(&limits, b"\x30\xff\xff\x7f", now);
+    assert_eq!(inspector.skip(&limits, 996, now), InspectionAction::Continue);
+    assert_eq!(
+        inspector.skip(&limits, 10_000, now),
+        InspectionAction::Wait(Duration::from_secs(10))
+    );
 }
 
 #[test]
@@ -72,11 +75,11 @@ fn a_client_below_the_rate_never_waits() {
     let start = Instant::now();
     let limits =
         PacketLimits { publishes_per_second: NonZeroU32::new(10), ..PacketLimits::default() };
-    let mut guard = PacketGuard::new(Version::V5, start);
+    let mut inspector = PacketInspector::new(Version::V5, start);
     for second in 0..100 {
         let now = start + Duration::from_secs(second);
-        let verdict = guard.evaluate(&limits, &b"\x30\x01a".repeat(10), now);
-        assert_eq!(verdict.action, GuardAction::Continue);
+        let verdict = inspector.evaluate(&limits, &b"\x30\x01a".repeat(10), now);
+        assert_eq!(verdict.action, InspectionAction::Continue);
     }
 }
 
@@ -87,11 +90,14 @@ fn a_lower_limit_does_not_charge_for_earlier_traffic() {
         bytes_per_second: NonZeroU32::new(bytes),
         ..PacketLimits::default()
     };
-    let mut guard = PacketGuard::new(Version::V5, now);
+    let mut inspector = PacketInspector::new(Version::V5, now);
     let read = [&b"\x30\xff\xff\x7f"[..], &[0; 10_000]].concat();
-    assert_eq!(guard.evaluate(&limits(u32::MAX), &read, now).action, GuardAction::Continue);
-    let wait = GuardAction::Wait(Duration::from_secs(1));
-    assert_eq!(guard.evaluate(&limits(10), &[0; 10], now).action, wait);
+    assert_eq!(
+        inspector.evaluate(&limits(u32::MAX), &read, now).action,
+        InspectionAction::Continue
+    );
+    let wait = InspectionAction::Wait(Duration::from_secs(1));
+    assert_eq!(inspector.evaluate(&limits(10), &[0; 10], now).action, wait);
 }
 
 #[test]
@@ -102,10 +108,10 @@ fn waits_do_not_accumulate_in_shadow_mode() {
         shadow: true,
         ..PacketLimits::default()
     };
-    let mut guard = PacketGuard::new(Version::V5, now);
-    guard.evaluate(&limits, b"\x30\0\x30\0", now);
+    let mut inspector = PacketInspector::new(Version::V5, now);
+    inspector.evaluate(&limits, b"\x30\0\x30\0", now);
     for _ in 0..100 {
-        let wait = GuardAction::Wait(Duration::from_millis(500));
-        assert_eq!(guard.evaluate(&limits, b"\x30\0", now).action, wait);
+        let wait = InspectionAction::Wait(Duration::from_millis(500));
+        assert_eq!(inspector.evaluate(&limits, b"\x30\0", now).action, wait);
     }
 }

@@ -99,10 +99,10 @@ fn evaluate_properties(block: &[u8], alias_max: u16) -> Option<Result<(), Breach
     Some(Ok(()))
 }
 
-/// The same guard after a transfer to another process.
-fn moved(guard: PacketGuard, now: Instant) -> PacketGuard {
-    let sent = serde_json::to_vec(&guard.position()).unwrap();
-    let mut resumed = PacketGuard::new(guard.version, now);
+/// The same inspector after a transfer to another process.
+fn moved(inspector: PacketInspector, now: Instant) -> PacketInspector {
+    let sent = serde_json::to_vec(&inspector.position()).unwrap();
+    let mut resumed = PacketInspector::new(inspector.version, now);
     resumed.resume(serde_json::from_slice(&sent).unwrap(), now);
     resumed
 }
@@ -110,34 +110,34 @@ fn moved(guard: PacketGuard, now: Instant) -> PacketGuard {
 /// Checks reads of these sizes, in turn. With `skips`, bytes that need no check are skipped; with `moves`, another process checks each
 /// read. Returns the number of forwarded bytes, the breach, and the final state.
 fn evaluate_reads(
-    (mut guard, now): (PacketGuard, Instant),
+    (mut inspector, now): (PacketInspector, Instant),
     limits: &PacketLimits,
     mut stream: &[u8],
     sizes: &[usize],
     (skips, moves): (bool, bool),
-) -> (usize, Option<Breach>, PacketGuard) {
+) -> (usize, Option<Breach>, PacketInspector) {
     let (mut passed, mut sizes) = (0, sizes.iter().cycle());
     while !stream.is_empty() {
         if moves {
-            guard = moved(guard, now);
+            inspector = moved(inspector, now);
         }
         let size = (*sizes.next().unwrap()).min(stream.len());
-        let skippable = guard.skippable().min(size);
+        let skippable = inspector.skippable().min(size);
         if skips && skippable > 0 {
-            assert_eq!(guard.skip(limits, skippable, now), GuardAction::Continue);
+            assert_eq!(inspector.skip(limits, skippable, now), InspectionAction::Continue);
             passed += skippable;
             stream = &stream[skippable..];
             continue;
         }
-        let verdict = guard.evaluate(limits, &stream[..size], now);
+        let verdict = inspector.evaluate(limits, &stream[..size], now);
         passed += verdict.pass;
         match verdict.action {
-            GuardAction::Close(breach) => return (passed, Some(breach), guard),
-            action => assert_eq!((verdict.pass, action), (size, GuardAction::Continue)),
+            InspectionAction::Close(breach) => return (passed, Some(breach), inspector),
+            action => assert_eq!((verdict.pass, action), (size, InspectionAction::Continue)),
         }
         stream = &stream[size..];
     }
-    (passed, None, guard)
+    (passed, None, inspector)
 }
 
 fn a_publish() -> impl Strategy<Value = Vec<u8>> {
@@ -210,8 +210,8 @@ proptest! {
         sizes in vec(1..20_usize, 1..9),
     ) {
         let now = Instant::now();
-        let guard = (PacketGuard::new(version, now), now);
-        let (begin, breach, after) = evaluate_reads(guard, &limits, &stream, &[usize::MAX], (false, false));
+        let inspector = (PacketInspector::new(version, now), now);
+        let (begin, breach, after) = evaluate_reads(inspector, &limits, &stream, &[usize::MAX], (false, false));
         let (complete, expected) = evaluate_packets(version, &limits, &stream);
         if expected.is_some() || breach.is_some() {
             prop_assert_eq!(begin, complete);
@@ -221,7 +221,7 @@ proptest! {
             prop_assert_eq!(breach, expected);
         }
         for how in [(false, false), (true, false), (true, true)] {
-            let cut = evaluate_reads(guard, &limits, &stream, &sizes, how);
+            let cut = evaluate_reads(inspector, &limits, &stream, &sizes, how);
             prop_assert_eq!(cut.1, breach);
             if breach.is_none() {
                 prop_assert_eq!(cut.0, stream.len());

@@ -21,7 +21,7 @@ pub struct PacketLimits {
     pub retain: bool,
     /// Highest QoS of a PUBLISH, 0 to 2.
     pub qos_max: u8,
-    /// Dry run: everything is forwarded, and a [`super::GuardVerdict`] contains what would have happened.
+    /// Dry run: everything is forwarded, and a [`super::InspectionVerdict`] contains what would have happened.
     pub shadow: bool,
 }
 

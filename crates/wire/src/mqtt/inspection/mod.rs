@@ -37,7 +37,7 @@ const PUBLISH: u8 = 3;
 
 /// Checks the stream of one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PacketGuard {
+pub struct PacketInspector {
     rates: PacketRates,
     publish: PublishDecoder,
     framer: Framer,
@@ -45,16 +45,16 @@ pub struct PacketGuard {
     told: ShadowBreaches,
 }
 
-/// The state of a [`PacketGuard`], with which another process can continue.
+/// The state of a [`PacketInspector`], with which another process can continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GuardPosition {
+pub struct InspectorPosition {
     debts: Debts,
     publish: PublishDecoder,
     framer: Framer,
     told: ShadowBreaches,
 }
 
-impl GuardPosition {
+impl InspectorPosition {
     /// Whether the client's next byte begins a packet.
     pub const fn is_between(&self) -> bool {
         self.framer.is_between()
@@ -63,22 +63,22 @@ impl GuardPosition {
 
 /// The result for one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GuardVerdict {
+pub struct InspectionVerdict {
     /// Number of bytes to forward: all, or those before the packet that ends the connection. 0 if that packet began in an earlier read.
     pub pass: usize,
     /// The next step.
-    pub action: GuardAction,
+    pub action: InspectionAction,
 }
 
 /// The next step after a read. With [`PacketLimits::shadow`], what would have happened; each [`Breach`] is then reported once per
 /// connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GuardAction {
+pub enum InspectionAction {
     /// Continue to read.
     Continue,
     /// Stop reading for this time, which is never zero. Reading earlier cancels the rest of the wait.
     Wait(Duration),
-    /// Close the connection. Do not use the guard again.
+    /// Close the connection. Do not use the inspector again.
     Close(Breach),
 }
 
@@ -89,7 +89,7 @@ struct ReadCursor<'b> {
     publishes: usize,
 }
 
-impl PacketGuard {
+impl PacketInspector {
     /// For the stream after a CONNECT of this version.
     pub const fn new(version: Version, now: Instant) -> Self {
         Self {
@@ -102,7 +102,7 @@ impl PacketGuard {
     }
 
     /// Continues from the state of another process, possibly with other limits.
-    pub const fn resume(&mut self, position: GuardPosition, now: Instant) {
+    pub const fn resume(&mut self, position: InspectorPosition, now: Instant) {
         self.rates = PacketRates::with_debts(position.debts, now);
         self.publish = position.publish;
         self.framer = position.framer;
@@ -110,8 +110,8 @@ impl PacketGuard {
     }
 
     /// The current state.
-    pub const fn position(&self) -> GuardPosition {
-        GuardPosition {
+    pub const fn position(&self) -> InspectorPosition {
+        InspectorPosition {
             debts: self.rates.debts(),
             publish: self.publish,
             framer: self.framer,
@@ -120,11 +120,19 @@ impl PacketGuard {
     }
 
     /// Checks the next bytes of the client.
-    pub fn evaluate(&mut self, limits: &PacketLimits, bytes: &[u8], now: Instant) -> GuardVerdict {
+    pub fn evaluate(
+        &mut self,
+        limits: &PacketLimits,
+        bytes: &[u8],
+        now: Instant,
+    ) -> InspectionVerdict {
         let mut read = ReadCursor { rest: bytes, begin: 0, publishes: 0 };
         while let Err(breach) = self.read(limits, bytes.len(), &mut read) {
             if !limits.shadow {
-                return GuardVerdict { pass: read.begin, action: GuardAction::Close(breach) };
+                return InspectionVerdict {
+                    pass: read.begin,
+                    action: InspectionAction::Close(breach),
+                };
             }
             self.told.record(breach);
             self.publish = PublishDecoder::SKIPPED;
@@ -133,9 +141,9 @@ impl PacketGuard {
         if limits.shadow
             && let Some(breach) = self.told.take()
         {
-            action = GuardAction::Close(breach);
+            action = InspectionAction::Close(breach);
         }
-        GuardVerdict { pass: bytes.len(), action }
+        InspectionVerdict { pass: bytes.len(), action }
     }
 
     fn read(
@@ -178,9 +186,9 @@ impl PacketGuard {
         publishes: usize,
         bytes: usize,
         now: Instant,
-    ) -> GuardAction {
+    ) -> InspectionAction {
         let wait = self.rates.charge(limits, publishes, bytes, now);
-        if wait.is_zero() { GuardAction::Continue } else { GuardAction::Wait(wait) }
+        if wait.is_zero() { InspectionAction::Continue } else { InspectionAction::Wait(wait) }
     }
 
     /// Number of following bytes that need no check. The kernel may forward them directly; call [`Self::skip`] then.
@@ -196,7 +204,7 @@ impl PacketGuard {
 
     /// Counts bytes that were forwarded without a check, at most [`Self::skippable`]. They count for the rates, but never end the
     /// connection.
-    pub fn skip(&mut self, limits: &PacketLimits, bytes: usize, now: Instant) -> GuardAction {
+    pub fn skip(&mut self, limits: &PacketLimits, bytes: usize, now: Instant) -> InspectionAction {
         debug_assert!(bytes <= self.skippable());
         self.framer.skip(bytes);
         self.charge(limits, 0, bytes, now)

@@ -20,12 +20,12 @@ fn all_read() -> PacketLimits {
 /// Checks the reads. Returns the number of forwarded bytes and the breach.
 fn evaluate(version: Version, limits: &PacketLimits, reads: &[&[u8]]) -> (usize, Option<Breach>) {
     let now = Instant::now();
-    let (mut guard, mut passed) = (PacketGuard::new(version, now), 0);
+    let (mut inspector, mut passed) = (PacketInspector::new(version, now), 0);
     for read in reads {
-        let verdict = guard.evaluate(limits, read, now);
+        let verdict = inspector.evaluate(limits, read, now);
         passed += verdict.pass;
         match verdict.action {
-            GuardAction::Close(breach) => return (passed, Some(breach)),
+            InspectionAction::Close(breach) => return (passed, Some(breach)),
             _ => assert_eq!(verdict.pass, read.len()),
         }
     }
@@ -162,15 +162,15 @@ fn shadow_mode_forwards_everything_and_reports_each_breach_once() {
         shadow: true,
         ..PacketLimits::default()
     };
-    let mut guard = PacketGuard::new(V311, now);
+    let mut inspector = PacketInspector::new(V311, now);
     let stream = b"\x31\x03\0\x01a\x30\x04\0\x02aa\x30\x04\0\x02bb\xc0\0\x31\x7f";
     let mut reported = Vec::new();
     for _ in 0..2 {
         for read in [&stream[..], &[0x31; 127], b"", b""] {
-            let verdict = guard.evaluate(&limits, read, now);
+            let verdict = inspector.evaluate(&limits, read, now);
             assert_eq!(verdict.pass, read.len());
             reported.extend(match verdict.action {
-                GuardAction::Close(breach) => Some(breach),
+                InspectionAction::Close(breach) => Some(breach),
                 _ => None,
             });
         }
@@ -180,15 +180,15 @@ fn shadow_mode_forwards_everything_and_reports_each_breach_once() {
     assert_eq!(reported, all);
     // A breach from the dry run does not end the connection now.
     let limits = PacketLimits { shadow: false, ..limits };
-    assert_eq!(guard.evaluate(&limits, b"\xc0\0", now).action, GuardAction::Continue);
-    assert_eq!(guard.evaluate(&limits, b"\x31\0", now).pass, 0);
+    assert_eq!(inspector.evaluate(&limits, b"\xc0\0", now).action, InspectionAction::Continue);
+    assert_eq!(inspector.evaluate(&limits, b"\x31\0", now).pass, 0);
 }
 
 #[test]
 fn a_payload_can_be_skipped() {
     let now = Instant::now();
     let limits = all_read();
-    let mut guard = PacketGuard::new(V5, now);
+    let mut inspector = PacketInspector::new(V5, now);
     for (read, skippable) in [
         (&b"\x30"[..], 0),
         (b"\x87\x01", 0),
@@ -197,17 +197,17 @@ fn a_payload_can_be_skipped() {
         (b"\0", 129),
         (b"29 more", 122),
     ] {
-        assert_eq!(guard.evaluate(&limits, read, now).action, GuardAction::Continue);
-        assert_eq!(guard.skippable(), skippable, "{read:x?}");
+        assert_eq!(inspector.evaluate(&limits, read, now).action, InspectionAction::Continue);
+        assert_eq!(inspector.skippable(), skippable, "{read:x?}");
     }
-    assert_eq!(guard.skip(&limits, 100, now), GuardAction::Continue);
-    assert_eq!(guard.skippable(), 22);
-    guard.skip(&limits, 22, now);
-    assert_eq!(guard.skippable(), 0);
-    assert_eq!(guard.evaluate(&limits, b"\x36\0", now).pass, 0);
+    assert_eq!(inspector.skip(&limits, 100, now), InspectionAction::Continue);
+    assert_eq!(inspector.skippable(), 22);
+    inspector.skip(&limits, 22, now);
+    assert_eq!(inspector.skippable(), 0);
+    assert_eq!(inspector.evaluate(&limits, b"\x36\0", now).pass, 0);
 }
 
 #[test]
-fn a_guard_takes_less_than_two_cache_lines() {
-    assert!(size_of::<PacketGuard>() <= 72, "{}", size_of::<PacketGuard>());
+fn an_inspector_takes_less_than_two_cache_lines() {
+    assert!(size_of::<PacketInspector>() <= 72, "{}", size_of::<PacketInspector>());
 }
