@@ -104,7 +104,7 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn set_log(&self, level: &str, module: Option<&str>) -> Result<(), LogLevelError>;
 
     /// Whether a listener of any member has client certificates or address lists.
-    fn has_guards(&self) -> bool;
+    fn has_access_control(&self) -> bool;
 
     /// Loads this instance's changed files for those listeners, as far as that takes only a moment.
     fn load_files(&self) -> PendingFiles;

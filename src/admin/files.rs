@@ -15,7 +15,7 @@ const WAIT_MAX: Duration = Duration::from_millis(3200);
 
 /// Returns warnings about the files that are not in force.
 pub(super) async fn load_on_all_members(backend: &dyn AdminBackend) -> Vec<String> {
-    if !backend.has_guards() {
+    if !backend.has_access_control() {
         return Vec::new();
     }
     warnings(until_loaded(|| load_once(backend)).await)

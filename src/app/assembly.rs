@@ -151,7 +151,7 @@ impl Assembly {
             connection_limit: Arc::clone(&self.connection_limit),
             history: Arc::clone(&self.history),
             facts: Mutex::default(),
-            guard_differences: Mutex::default(),
+            access_differences: Mutex::default(),
         }
     }
 

@@ -75,20 +75,23 @@ impl ClusterLink {
         tasks.spawn(log_problems(cluster.clone()));
         tasks.spawn(Arc::clone(pools.jobs()).connect(cluster.clone()));
         tasks.spawn(Arc::clone(pools.name()).connect(cluster.clone()));
-        tasks.spawn(self.publish_violations_and_guards(cluster.clone()));
+        tasks.spawn(self.publish_violations_and_access_control(cluster.clone()));
         Ok(cluster)
     }
 
-    /// Sends changed violations and guards to the other members, once per push.
-    fn publish_violations_and_guards(&self, cluster: Cluster) -> impl Future<Output = ()> + use<> {
+    /// Sends changed violations and access control to the other members, once per push.
+    fn publish_violations_and_access_control(
+        &self,
+        cluster: Cluster,
+    ) -> impl Future<Output = ()> + use<> {
         let abuse_tracker = Arc::clone(&self.abuse_tracker);
-        let mut guards = self.listeners.changes();
+        let mut access_control = self.listeners.changes();
         async move {
             loop {
                 tokio::select! {
                     biased;
                     () = abuse_tracker.reports_changed() => {}
-                    Ok(()) = guards.changed() => {}
+                    Ok(()) = access_control.changed() => {}
                 }
                 cluster.notify_change().await;
             }
@@ -122,7 +125,7 @@ fn fact_source(link: ClusterLink) -> FactSource {
         facts: running.pool.facts(),
         jobs: None,
         name: None,
-        guards: None,
+        access_control: None,
     };
     // Once a large filter of holds has had a report of its own, it keeps that report. A member that
     // missed its withdrawal would go on using the old filter.
@@ -137,12 +140,12 @@ fn fact_source(link: ClusterLink) -> FactSource {
             // Only automatic bans need this.
             report.facts.source_usage.has_clients &= bans;
         }
-        // Violations, jobs, holds, guards and the name belong to no pool, so one report is enough.
+        // Violations, jobs, holds, access control and the name belong to no pool, so one report is enough.
         if let Some(first) = reports.first_mut() {
             first.facts.source_usage.violations = abuse_tracker.reports();
             first.jobs = Some(pools.jobs().own());
             first.name = pools.name().own();
-            first.guards = listeners.guards();
+            first.access_control = listeners.access_control();
             if keys.is_large() | has_holds_record.fetch_or(keys.is_large(), Relaxed) {
                 reports.push(PoolReport::of_holds(keys));
             } else {

@@ -52,7 +52,7 @@ pub(crate) fn listeners_fingerprint(config: &Config, pool: &str) -> u64 {
     let of_pool = config.listeners.iter().zip(shown);
     let of_pool = of_pool.filter(|(listener, _)| listener.pool == pool);
     let of_one = |(listener, shown): (&ListenerSettings, &Value)| {
-        // These are settings of the host. `name` defaults to the address. A `GuardDigest` covers who gets in.
+        // These are settings of the host. `name` defaults to the address. An `AccessDigest` covers who gets in.
         let own = ["name", "bind", "tls", "allow_file", "deny_file"];
         let mut shown = shown.clone();
         respell(&mut shown, "slow_timeout", "auto", "30s");

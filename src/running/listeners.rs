@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 use tidegate_relay::listener::{AccessList, Settings};
 use tidegate_runtime::clock::now;
-use tidegate_tier::members::guards::{GuardDigest, ListenerGuards};
+use tidegate_tier::members::access_control::{AccessDigest, ListenerAccessControl};
 use tidegate_tls::{OnRevoked, ServerSettings, Store};
 use tidegate_wire::network::Network;
 use tokio::sync::watch;
@@ -44,8 +44,8 @@ impl ActiveListener {
         (!goes_on).then(|| RemovedListener { name: name.clone(), at: now(), access_list, tls })
     }
 
-    fn guards(&self) -> ListenerGuards {
-        ListenerGuards {
+    fn access_control(&self) -> ListenerAccessControl {
+        ListenerAccessControl {
             certificates: self.store.as_ref().and_then(|store| store.client_digest()),
             has_allow_file: self.settings.lists.allow.is_some(),
             has_deny_file: self.settings.lists.deny.is_some(),
@@ -78,7 +78,7 @@ pub(crate) struct ListenerTable {
     active: ArcSwap<Vec<ActiveListener>>,
     /// The latest comes last.
     removed: ArcSwap<Vec<RemovedListener>>,
-    guards: watch::Sender<Option<GuardDigest>>,
+    access_control: watch::Sender<Option<AccessDigest>>,
 }
 
 pub(crate) type ActiveListeners = Arc<ListenerTable>;
@@ -106,19 +106,20 @@ impl ListenerTable {
     /// Call this when a listener has loaded a changed file.
     pub(crate) fn announce_change(&self) {
         let active = self.load();
-        let guards =
-            active.iter().map(|listener| (listener.settings.bind.port(), listener.guards()));
-        self.guards.send_replace(Some(GuardDigest::of(guards)));
+        let access_control = active
+            .iter()
+            .map(|listener| (listener.settings.bind.port(), listener.access_control()));
+        self.access_control.send_replace(Some(AccessDigest::of(access_control)));
     }
 
     /// What decides who gets in. `None`: the listeners have not started yet.
-    pub(crate) fn guards(&self) -> Option<GuardDigest> {
-        *self.guards.borrow()
+    pub(crate) fn access_control(&self) -> Option<AccessDigest> {
+        *self.access_control.borrow()
     }
 
     /// Signals each reload, and each changed file that a listener has loaded.
-    pub(crate) fn changes(&self) -> watch::Receiver<Option<GuardDigest>> {
-        self.guards.subscribe()
+    pub(crate) fn changes(&self) -> watch::Receiver<Option<AccessDigest>> {
+        self.access_control.subscribe()
     }
 
     /// The address lists of each listener that may have clients. Accepting listeners come last. A

@@ -26,14 +26,14 @@ impl OwnSockets {
     }
 
     /// Returns a queue that forwards to `events`, without brokers that are own sockets. It ends with its senders or with `discovery_tasks`.
-    pub(crate) fn guard(
+    pub(crate) fn filter(
         self,
         pool: &str,
         events: mpsc::Sender<PoolEvent>,
         discovery_tasks: &Tasks,
     ) -> mpsc::Sender<PoolEvent> {
         // One event is enough here, because the pool has a queue of its own.
-        let (guarded, mut found) = mpsc::channel(1);
+        let (filtered, mut found) = mpsc::channel(1);
         let pool = pool.to_owned();
         discovery_tasks.spawn(async move {
             while let Some(event) = found.recv().await {
@@ -43,7 +43,7 @@ impl OwnSockets {
                 }
             }
         });
-        guarded
+        filtered
     }
 
     fn without_own(&self, pool: &str, event: PoolEvent) -> PoolEvent {
@@ -109,7 +109,7 @@ mod tests {
     async fn own_addresses_are_removed_from_resolved_brokers() {
         let own = ["192.0.2.5:1883", "0.0.0.0:8883", "[::]:1884"].map(addr);
         let (events, mut pool) = mpsc::channel(8);
-        let guarded = OwnSockets::new(own).guard("emqx", events, &Tasks::default());
+        let filtered = OwnSockets::new(own).filter("emqx", events, &Tasks::default());
         let found = targets(&[
             "192.0.2.5:1883",
             "192.0.2.6:1883",
@@ -119,13 +119,13 @@ mod tests {
             "[::1]:8883",
             "192.0.2.7:8883",
         ]);
-        guarded.send(PoolEvent::Resolved(found)).await.unwrap();
+        filtered.send(PoolEvent::Resolved(found)).await.unwrap();
         let left = targets(&["192.0.2.6:1883", "127.0.0.1:1883", "[::1]:8883", "192.0.2.7:8883"]);
         assert_eq!(pool.recv().await, Some(PoolEvent::Resolved(left)));
         let other = PoolEvent::Drain(addr("192.0.2.5:1883").into(), true);
-        guarded.send(other.clone()).await.unwrap();
+        filtered.send(other.clone()).await.unwrap();
         assert_eq!(pool.recv().await, Some(other));
-        drop(guarded);
+        drop(filtered);
         assert_eq!(pool.recv().await, None, "it ends with the producer");
     }
 }

@@ -247,7 +247,7 @@ impl PoolDependencies {
             }
             Source::Dns(_) | Source::Several { .. } => {
                 let events = families::select_for(&running.pool, &running.discovery_tasks);
-                self.own.clone().guard(name, events, &running.discovery_tasks)
+                self.own.clone().filter(name, events, &running.discovery_tasks)
             }
         };
         let status = running.discovery.clone();

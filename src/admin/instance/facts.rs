@@ -133,10 +133,11 @@ impl InstanceBackend {
             clock_skew_ms: view.clock_skew_ms,
             ..TierCondition::default()
         };
-        if let Some(own) = self.listeners.guards() {
+        if let Some(own) = self.listeners.access_control() {
             let serving = in_state(MemberState::Alive).chain(in_state(MemberState::Indirect));
-            let others = serving.filter_map(|member| Some((&*member.id, member.guards()?)));
-            condition.other_guards = self.guard_differences.lock().review(own, others, now());
+            let others = serving.filter_map(|member| Some((&*member.id, member.access_control()?)));
+            condition.other_access_control =
+                self.access_differences.lock().review(own, others, now());
         }
         for vacancy in attendance.forgotten(&view) {
             condition.lost.push((vacancy.name.to_string(), seconds_since(vacancy.since)));

@@ -48,7 +48,7 @@ use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::members::guards::{GuardDifferences, GuardDigest};
+use tidegate_tier::members::access_control::{AccessDifferences, AccessDigest};
 use tidegate_tier::members::view::{ClusterView, Member, MemberState};
 use tidegate_tier::orders::resolve::{HostDecision, OrderRequest};
 use tidegate_tier::orders::{EndpointOrder, EndpointOverride};
@@ -81,7 +81,7 @@ pub(crate) struct InstanceBackend {
     pub(crate) history: Arc<MetricHistory>,
     /// The facts that were collected last.
     pub(crate) facts: Mutex<Option<(Instant, MemberFacts)>>,
-    pub(crate) guard_differences: Mutex<GuardDifferences>,
+    pub(crate) access_differences: Mutex<AccessDifferences>,
 }
 
 impl InstanceBackend {
@@ -192,7 +192,7 @@ impl AdminBackend for InstanceBackend {
         let view = self.view();
         let pools = self.pools.now();
         let reports = pools.counted().flat_map(|running| running.pool.report());
-        let guards = self.listeners.guards();
+        let access_control = self.listeners.access_control();
         let listeners = pools.counted().map(|running| running.listeners);
         let own = MemberView {
             id: self.name.clone(),
@@ -203,7 +203,9 @@ impl AdminBackend for InstanceBackend {
             version: VERSION.to_owned(),
             commit: release::commit().to_owned(),
             config_fingerprint: self.active_config.borrow().fingerprint.clone(),
-            listeners_fingerprint: combine(listeners.chain(guards.map(GuardDigest::fingerprint))),
+            listeners_fingerprint: combine(
+                listeners.chain(access_control.map(AccessDigest::fingerprint)),
+            ),
             connections: reports.map(|report| u64::from(report.traffic.own)).sum(),
             is_self: true,
             ..MemberView::default()
@@ -212,9 +214,10 @@ impl AdminBackend for InstanceBackend {
         let attendance = self.tier.cluster().map(Cluster::attendance).unwrap_or_default();
         let others = view.iter().flat_map(|view| &view.members);
         let others = others.map(|member| {
-            let has_other_guards =
-                guards.zip(member.guards()).is_some_and(|(own, other)| own.differs(other));
-            compared_with(&own, member_view(member, &attendance, now), has_other_guards)
+            let has_other_access_control = access_control
+                .zip(member.access_control())
+                .is_some_and(|(own, other)| own.differs(other));
+            compared_with(&own, member_view(member, &attendance, now), has_other_access_control)
         });
         let mut members: Vec<_> = others.collect();
         let forgotten = view.iter().flat_map(|view| attendance.forgotten(view));
@@ -377,10 +380,11 @@ impl AdminBackend for InstanceBackend {
         log::set_level(level, module)
     }
 
-    fn has_guards(&self) -> bool {
+    fn has_access_control(&self) -> bool {
         let view = self.view();
-        let others = view.iter().flat_map(|view| view.counting()).filter_map(Member::guards);
-        others.chain(self.listeners.guards()).any(GuardDigest::is_any)
+        let others =
+            view.iter().flat_map(|view| view.counting()).filter_map(Member::access_control);
+        others.chain(self.listeners.access_control()).any(AccessDigest::is_any)
     }
 
     fn load_files(&self) -> PendingFiles {

@@ -16,7 +16,7 @@ use tidegate_tier::event::without_settings_hints;
 use tidegate_tier::health::pool_state::takes_connections;
 use tidegate_tier::health::service::SettingsProof;
 use tidegate_tier::health::snapshot::EndpointState;
-use tidegate_tier::members::guards::GuardDigest;
+use tidegate_tier::members::access_control::AccessDigest;
 use tidegate_tier::members::peer::ReportedHealth;
 use tidegate_tier::members::roster::Attendance;
 use tidegate_tier::members::vacancies::Vacancy;
@@ -222,7 +222,8 @@ pub(crate) fn member_view(
     let records = member.pools.values();
     let fingerprint = combine(records.clone().map(|held| held.record.fingerprint));
     let listeners = records.clone().filter_map(|held| held.record.listeners());
-    let listeners = combine(listeners.chain(member.guards().map(GuardDigest::fingerprint)));
+    let listeners =
+        combine(listeners.chain(member.access_control().map(AccessDigest::fingerprint)));
     let counts = records.map(|held| held.record.facts.counts.total());
     MemberView {
         id: member.id.to_string(),
@@ -260,17 +261,17 @@ pub(super) fn vacancy_view(vacancy: &Vacancy, now: std::time::Instant) -> Member
 }
 
 /// Fingerprints include the defaults, so another build may have others for the same file. Those that differ prove nothing, and are unknown.
-/// Only guards compare between builds.
+/// Only access control compares between builds.
 pub(super) fn compared_with(
     own: &MemberView,
     mut other: MemberView,
-    has_other_guards: bool,
+    has_other_access_control: bool,
 ) -> MemberView {
     if other.version != own.version || other.commit != own.commit {
         if other.config_fingerprint != own.config_fingerprint {
             other.config_fingerprint.clear();
         }
-        if other.listeners_fingerprint != own.listeners_fingerprint && !has_other_guards {
+        if other.listeners_fingerprint != own.listeners_fingerprint && !has_other_access_control {
             other.listeners_fingerprint.clear();
         }
     }
@@ -318,8 +319,9 @@ mod tests {
         {
             let other = compared_with(&own, member(version, commit, "other"), false);
             assert_eq!(other, member(version, commit, shown));
-            let with_other_guards = compared_with(&own, member(version, commit, "other"), true);
-            assert_eq!(with_other_guards.listeners_fingerprint, "other");
+            let with_other_access_control =
+                compared_with(&own, member(version, commit, "other"), true);
+            assert_eq!(with_other_access_control.listeners_fingerprint, "other");
         }
     }
 }

@@ -132,7 +132,7 @@ fn a_wrong_method_gets_405_with_the_allowed_ones() {
 }
 
 #[test]
-fn token_guards_everything_but_the_probes_and_the_page_that_asks_for_it() {
+fn token_protects_everything_but_the_probes_and_the_page_that_asks_for_it() {
     let server = start_server(Some("s3cret"), |_| {});
     for path in ["/metrics", "/api/v1/pools", "/api/v1/config", "/nothing", "/healthz/nothing"] {
         for headers in ["", "Authorization: Bearer wrong!\r\n", "Authorization: Basic s3cret\r\n"] {

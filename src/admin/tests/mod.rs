@@ -360,12 +360,12 @@ impl AdminBackend for FakeBackend {
         Ok(())
     }
 
-    fn has_guards(&self) -> bool {
+    fn has_access_control(&self) -> bool {
         false
     }
 
     fn load_files(&self) -> PendingFiles {
-        unreachable!("it has no guards")
+        unreachable!("it has no access control")
     }
 
     fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>> {

@@ -111,7 +111,7 @@ impl FileOwner {
     }
 
     /// Whether the files decide which clients get in.
-    pub(super) fn is_guard(&self) -> bool {
+    pub(super) fn is_access_control(&self) -> bool {
         match self {
             Self::Listener(store, _) => store.client_digest().is_some(),
             Self::List(..) => true,

@@ -179,7 +179,7 @@ impl FileWatch {
         let wake_at = self.recheck_at.map_or(self.poll_at, |at| at.min(self.poll_at));
         tokio::select! {
             Some(result) = self.checks.join_next_with_id() => self.finish(result),
-            Some(reply) = self.link.requests.recv() => self.add_command(FileOwner::is_guard, ANSWER_TIME, reply),
+            Some(reply) = self.link.requests.recv() => self.add_command(FileOwner::is_access_control, ANSWER_TIME, reply),
             () = sleep_about(wake_at.duration_since(Instant::now())) => {
                 let is_poll = wake_at == self.poll_at;
                 if is_poll {

@@ -98,7 +98,7 @@ impl TestCluster {
                 facts,
                 jobs: None,
                 name: None,
-                guards: None,
+                access_control: None,
             }]
         };
         let orders = Orders::new(name, Vec::new(), Arc::clone(&clock));

@@ -5,12 +5,12 @@
 //! `liveness`, `name_conflict`, `incompatible`, `replay`, `clock_offset` and `wall_clock` (checks of what is received), `will_filter`, `timing` and
 //! `push_schedule` (when to send), `gossiped` (records for members without a path), `roster` (which members should be there).
 
+pub mod access_control;
 pub mod claims;
 pub mod clock_offset;
 pub mod codec;
 pub mod counts;
 pub mod gossiped;
-pub mod guards;
 pub mod incompatible;
 pub mod liveness;
 pub mod name_conflict;

@@ -1,10 +1,10 @@
 //! What this instance publishes: pushes of changes, heartbeats, and its complete record on request. No I/O.
 
 use crate::closing::rate::JobReport;
+use crate::members::access_control::AccessDigest;
 use crate::members::claims::Answer;
 use crate::members::codec;
 use crate::members::gossiped::{MemberStart, Readers};
-use crate::members::guards::GuardDigest;
 use crate::members::peer::PoolFacts;
 use crate::members::push_schedule::Push;
 use crate::members::record::{
@@ -36,8 +36,8 @@ pub struct PoolReport {
     pub jobs: Option<Vec<JobReport>>,
     /// The same for what it publishes for the tier's name.
     pub name: Option<NameReport>,
-    /// The guards of all its listeners. One report of a member has them.
-    pub guards: Option<GuardDigest>,
+    /// The access control of all its listeners. One report of a member has it.
+    pub access_control: Option<AccessDigest>,
 }
 
 impl PoolReport {
@@ -51,7 +51,7 @@ impl PoolReport {
             facts: PoolFacts { will_keys, ..PoolFacts::default() },
             jobs: None,
             name: None,
-            guards: None,
+            access_control: None,
         }
     }
 
@@ -61,7 +61,7 @@ impl PoolReport {
         sections.extend(self.jobs.as_deref().map(PoolRecord::jobs_section));
         sections.extend(self.name.as_ref().and_then(codec::name_section));
         sections.push((FILLS_GAPS_ONCE, Vec::new()));
-        sections.extend(self.guards.map(PoolRecord::guards_section));
+        sections.extend(self.access_control.map(PoolRecord::access_control_section));
         (self.pool, PoolRecord { version, fingerprint, facts, sections })
     }
 }
@@ -341,7 +341,7 @@ mod tests {
             listeners: 0,
             jobs: None,
             name: None,
-            guards: None,
+            access_control: None,
             facts: PoolFacts {
                 counts: (1..).map(endpoint).zip(counts.iter().copied()).collect(),
                 ..PoolFacts::default()

@@ -35,7 +35,7 @@ fn reports(count: u32) -> Vec<PoolReport> {
         listeners: 0,
         jobs: None,
         name: None,
-        guards: None,
+        access_control: None,
         facts: facts(1, count, &[]),
     }]
 }

@@ -4,8 +4,8 @@
 //! origin's monotonic clock in microseconds, so it gives the order and, with [`ClockOffset`](super::clock_offset::ClockOffset), the age.
 
 use crate::closing::rate::JobReport;
+use crate::members::access_control::AccessDigest;
 use crate::members::claims::Answer;
-use crate::members::guards::GuardDigest;
 use crate::members::peer::PoolFacts;
 use crate::orders::Order;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ const JOBS: u16 = 17;
 /// An empty section for [`PeerCounts::fills_gaps_once`](super::peer::PeerCounts::fills_gaps_once).
 pub const FILLS_GAPS_ONCE: u16 = 19;
 
-const GUARDS: u16 = 20;
+const ACCESS_CONTROL: u16 = 20;
 
 /// One member's facts about one pool.
 #[derive(Clone, Debug, PartialEq)]
@@ -61,14 +61,14 @@ impl PoolRecord {
         Some(JobReport::decode(bytes))
     }
 
-    pub(super) fn guards_section(guards: GuardDigest) -> (u16, Vec<u8>) {
-        (GUARDS, guards.encode())
+    pub(super) fn access_control_section(access_control: AccessDigest) -> (u16, Vec<u8>) {
+        (ACCESS_CONTROL, access_control.encode())
     }
 
-    /// `None`: they are in the record of another pool, or the member's release sends none.
-    pub(super) fn guards(&self) -> Option<GuardDigest> {
-        let (_, bytes) = self.sections.iter().find(|(id, _)| *id == GUARDS)?;
-        GuardDigest::decode(bytes)
+    /// `None`: the digest is in the record of another pool, or the member's release sends none.
+    pub(super) fn access_control(&self) -> Option<AccessDigest> {
+        let (_, bytes) = self.sections.iter().find(|(id, _)| *id == ACCESS_CONTROL)?;
+        AccessDigest::decode(bytes)
     }
 
     pub(super) fn fills_gaps_once(&self) -> bool {

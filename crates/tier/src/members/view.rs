@@ -4,8 +4,8 @@ use crate::admission::DemandReport;
 use crate::closing::rate::JobReport;
 use crate::endpoint::EndpointId;
 use crate::event::PeerVerdict;
+use crate::members::access_control::AccessDigest;
 use crate::members::codec;
-use crate::members::guards::GuardDigest;
 use crate::members::incompatible::Incompatibility;
 use crate::members::peer::{PeerCounts, PoolFacts, ReportedHealth, SourceUsage};
 use crate::members::record::{MemberTag, PoolRecord};
@@ -132,9 +132,9 @@ impl Member {
         self.pools.values().any(|held| held.record.facts.counts.get(endpoint) > Some(0))
     }
 
-    /// The guards of its listeners. `None`: its release reports none, or it has no listeners yet.
-    pub fn guards(&self) -> Option<GuardDigest> {
-        self.pools.values().find_map(|held| held.record.guards())
+    /// The access control of its listeners. `None`: its release reports none, or it has no listeners yet.
+    pub fn access_control(&self) -> Option<AccessDigest> {
+        self.pools.values().find_map(|held| held.record.access_control())
     }
 
     /// Its jobs that close connections. `None`: its release reports none, or no record of it is known.

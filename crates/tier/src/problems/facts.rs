@@ -200,7 +200,8 @@ pub struct TierCondition {
     /// Members with other pools.
     pub differing: Vec<String>,
     /// Members that let other clients in, and for how many seconds.
-    pub other_guards: Vec<(String, u64)>,
+    #[serde(rename = "other_guards")]
+    pub other_access_control: Vec<(String, u64)>,
     /// Seeds and former members that send with an unknown key, by name if it is known, else by address.
     pub other_keys: Vec<String>,
     /// Instances that cannot be members for another reason, and that reason.

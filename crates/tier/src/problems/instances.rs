@@ -251,7 +251,7 @@ fn obstacles(members: &[&MemberFacts]) -> [Option<Problem>; 3] {
 /// wrong.
 fn access(members: &[&MemberFacts]) -> Option<Problem> {
     fn lasting(member: &MemberFacts) -> impl Iterator<Item = &(String, u64)> {
-        member.tier.other_guards.iter().filter(|(_, for_s)| *for_s >= ROLLOUT_S)
+        member.tier.other_access_control.iter().filter(|(_, for_s)| *for_s >= ROLLOUT_S)
     }
     let odd = members.iter().max_by_key(|member| (lasting(member).count(), &member.name))?;
     let for_s = lasting(odd).map(|(_, for_s)| *for_s).max()?;

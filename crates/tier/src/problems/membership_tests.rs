@@ -13,7 +13,7 @@ fn miss_third(tier: &mut Tier) {
 
 fn set_second_apart(tier: &mut Tier, for_s: u64) {
     for (observer, other) in [(0, "lb-2"), (1, "lb-1"), (1, "lb-3"), (2, "lb-2")] {
-        tier[observer].tier.other_guards.push((other.into(), for_s));
+        tier[observer].tier.other_access_control.push((other.into(), for_s));
     }
 }
 

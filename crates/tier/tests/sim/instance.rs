@@ -215,7 +215,7 @@ impl Process {
             listeners: 0,
             jobs: None,
             name: None,
-            guards: None,
+            access_control: None,
             facts: PoolFacts {
                 counts: self.picker.counts(),
                 rate: self.picker.rate(now),
