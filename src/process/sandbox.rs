@@ -83,7 +83,7 @@ mod tests {
         let sandboxed = std::thread::spawn(move || (restrict(&["/".into()]).unwrap(), start()));
         let (status, inside) = sandboxed.join().unwrap();
         assert_eq!(start(), Ok(()));
-        // The sandbox's test in tests/it/guards reports a kernel without Landlock as a skip.
+        // The sandbox's test in tests/it/restrictions reports a kernel without Landlock as a skip.
         if status.ruleset != RulesetStatus::NotEnforced {
             assert_eq!(inside, Err(ErrorKind::PermissionDenied));
         }

@@ -1,7 +1,7 @@
 //! Rules and limits for what a client sends: its request, its CONNECT and its later packets.
 
 use super::site::Site;
-use super::table::{Guard, check};
+use super::table::{Restriction, check};
 use super::visitor::Layer::{Proxy, Tls, WebSocket};
 use super::visitor::{Visitor, Way, anybody};
 use crate::bans::broker;
@@ -22,24 +22,27 @@ fn login(client_id: &str, username: &str) -> Visitor {
 }
 
 #[tokio::test]
-async fn each_guard_of_mqtt_admits_and_refuses() {
+async fn each_restriction_of_mqtt_admits_and_refuses() {
     let site = Site::new().await;
     check(&site, &[packet_limits(), limits_by_name(), deny_rules()]).await;
 }
 
 /// Limits count the names that the broker receives.
-fn limits_by_name() -> Vec<Guard> {
-    let mut guards = Vec::new();
+fn limits_by_name() -> Vec<Restriction> {
+    let mut restrictions = Vec::new();
     for rewrite in ["", "mqtt.rewrite.password = 'fixed'", "mqtt.deny.keep_alive_max = '30s'"] {
         let ways = if rewrite.is_empty() { WAYS } else { PLAIN };
-        guards.extend([
-            Guard::new(ways, &format!("source.client_id_connects_per_second = 0.001\n{rewrite}"))
-                .admits(login("a", "ann"))
-                .refuses(login("a", "bob"), "source_rate")
-                .admits(login("b", "ann"))
-                .admits(login("", "ann"))
-                .admits(login("", "ann")),
-            Guard::new(PLAIN, &format!("source.username_concurrent = 1\n{rewrite}"))
+        restrictions.extend([
+            Restriction::new(
+                ways,
+                &format!("source.client_id_connects_per_second = 0.001\n{rewrite}"),
+            )
+            .admits(login("a", "ann"))
+            .refuses(login("a", "bob"), "source_rate")
+            .admits(login("b", "ann"))
+            .admits(login("", "ann"))
+            .admits(login("", "ann")),
+            Restriction::new(PLAIN, &format!("source.username_concurrent = 1\n{rewrite}"))
                 .admits(login("a", "ann"))
                 .refuses(login("b", "ann"), "source_limit")
                 .admits(login("b", "bob"))
@@ -47,17 +50,17 @@ fn limits_by_name() -> Vec<Guard> {
         ]);
     }
     let by_username = "source.username_connects_per_second = 0.001";
-    guards.extend([
-        Guard::new(PLAIN, by_username)
+    restrictions.extend([
+        Restriction::new(PLAIN, by_username)
             .admits(login("a", "ann"))
             .refuses(login("b", "ann"), "source_rate")
             .admits(login("a", "bob")),
-        Guard::new(PLAIN, &format!("{by_username}\nmqtt.rewrite.username = '{{client_id}}'"))
+        Restriction::new(PLAIN, &format!("{by_username}\nmqtt.rewrite.username = '{{client_id}}'"))
             .admits(login("a", "ann"))
             .refuses(login("a", "bob"), "source_rate")
             .admits(login("b", "ann")),
     ]);
-    guards
+    restrictions
 }
 
 #[tokio::test]
@@ -81,28 +84,28 @@ async fn of_two_simultaneous_logins_the_first_that_is_accepted_takes_the_last_pl
 }
 
 /// Rules refuse only what they name, by the CONNECT as the client sent it.
-fn deny_rules() -> Vec<Guard> {
+fn deny_rules() -> Vec<Restriction> {
     let usual = Connect::new(Version::V5, "a");
     let with_will = Connect { will: Some(("gone".into(), Vec::new())), ..usual.clone() };
     vec![
-        Guard::new(WAYS, "mqtt.deny.empty_client_id = true\npreface_bytes_max = '64B'")
+        Restriction::new(WAYS, "mqtt.deny.empty_client_id = true\npreface_bytes_max = '64B'")
             .refuses(login("", "ann"), "denied")
             .refuses(login("a", &"n".repeat(64)), "preface_too_large")
             .admits(anybody().connect(with_will.clone())),
-        Guard::new(PLAIN, "mqtt.deny.will = true")
+        Restriction::new(PLAIN, "mqtt.deny.will = true")
             .refuses(anybody().connect(with_will), "denied")
             .admits(login("", "ann")),
-        Guard::new(PLAIN, "mqtt.deny = { keep_alive_max = '60s', keep_alive = 'refuse' }")
+        Restriction::new(PLAIN, "mqtt.deny = { keep_alive_max = '60s', keep_alive = 'refuse' }")
             .refuses(anybody().connect(Connect { keep_alive_s: 61, ..usual.clone() }), "denied")
             .refuses(anybody().connect(Connect { keep_alive_s: 0, ..usual.clone() }), "denied")
             .admits(anybody().connect(Connect { keep_alive_s: 60, ..usual })),
-        Guard::new(
+        Restriction::new(
             PLAIN,
             "mqtt.deny.client_ids = ['x-*']\nmqtt.rewrite.client_id = 'x-{client_id}'",
         )
         .refuses(login("x-a", "ann"), "denied")
         .admits(login("a", "ann")),
-        Guard::new(&[&[WebSocket]], "ws.origins = ['https://*.app.example']")
+        Restriction::new(&[&[WebSocket]], "ws.origins = ['https://*.app.example']")
             .refuses(anybody().header("origin", "https://myapp.example"), "upgrade_refused")
             .refuses(anybody().header("origin", "http://my.app.example"), "upgrade_refused")
             .admits(anybody().header("origin", "https://my.app.example"))
@@ -115,11 +118,11 @@ fn message(topic: &str, payload_bytes: usize, qos: u8) -> Vec<u8> {
 }
 
 /// Each limit is alone on its listener, so each must turn the inspection of packets on.
-fn packet_limits() -> Vec<Guard> {
+fn packet_limits() -> Vec<Restriction> {
     let aliased = |alias| vec![0x30, 7, 0, 1, b'a', 3, 0x23, 0, alias];
     let retained = vec![0x31, 4, 0, 1, b'a', 0];
-    let mut guards = vec![
-        Guard::new(PLAIN, "mqtt.limits = { retain = false, shadow = true }")
+    let mut restrictions = vec![
+        Restriction::new(PLAIN, "mqtt.limits = { retain = false, shadow = true }")
             .admits(anybody().sending(retained.clone())),
     ];
     for (ways, limit, good, bad) in [
@@ -130,13 +133,13 @@ fn packet_limits() -> Vec<Guard> {
         (PLAIN, "qos_max = 0", message("a", 0, 0), message("a", 0, 1)),
         (PLAIN, "retain = false", message("a", 0, 0), retained),
     ] {
-        guards.push(
-            Guard::new(ways, &format!("mqtt.limits.{limit}"))
+        restrictions.push(
+            Restriction::new(ways, &format!("mqtt.limits.{limit}"))
                 .admits(anybody().sending(good))
                 .refuses(anybody().sending(bad), "packet_refused"),
         );
     }
-    guards
+    restrictions
 }
 
 #[tokio::test]

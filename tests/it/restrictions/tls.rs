@@ -1,7 +1,7 @@
 //! Certificates of clients and brokers, and the versions and algorithms that a listener allows.
 
 use super::site::{Site, pool};
-use super::table::{Guard, check};
+use super::table::{Restriction, check};
 use super::visitor::Layer::{Proxy, Tcp, Tls, WebSocket};
 use super::visitor::{Visitor, Way, anybody};
 use crate::manual_broker::any;
@@ -52,40 +52,43 @@ fn device() -> Authority {
 }
 
 #[tokio::test]
-async fn each_guard_of_tls_admits_and_refuses() {
+async fn each_restriction_of_tls_admits_and_refuses() {
     let site = Site::new().await;
     check(&site, &[client_auth(&site), paths(&site), revocation(&site), algorithms(&site)]).await;
 }
 
 /// Who needs a certificate, in both versions of TLS.
-fn client_auth(site: &Site) -> Vec<Guard> {
+fn client_auth(site: &Site) -> Vec<Restriction> {
     let own = site.authority.client("own");
     let foreign = Authority::new().client("foreign");
-    let mut guards = Vec::new();
+    let mut restrictions = Vec::new();
     for version in [&TLS12, &TLS13] {
         let with = |identity| anybody().tls(site.authority.client_config_for(&[version], identity));
-        guards.extend([
-            Guard::new(&[&[Tls, WebSocket], &[Proxy, Tls, Tcp], &[Tls]], CLIENT_CA)
+        restrictions.extend([
+            Restriction::new(&[&[Tls, WebSocket], &[Proxy, Tls, Tcp], &[Tls]], CLIENT_CA)
                 .refuses(with(None), FAILED)
                 .refuses(with(Some(&foreign)), FAILED)
                 .admits(with(Some(&own))),
-            Guard::new(TLS, &format!("{CLIENT_CA}\ntls.client_auth = 'optional'"))
+            Restriction::new(TLS, &format!("{CLIENT_CA}\ntls.client_auth = 'optional'"))
                 .refuses(with(Some(&foreign)), FAILED)
                 .admits(with(None)),
         ]);
     }
-    guards.extend([
-        Guard::new(TLS, &format!("{CLIENT_CA}\ntls.client_auth = 'off'"))
+    restrictions.extend([
+        Restriction::new(TLS, &format!("{CLIENT_CA}\ntls.client_auth = 'off'"))
             .admits(holder(site, &foreign)),
-        Guard::new(TLS, &format!("{CLIENT_CA}\nmqtt.rewrite.client_id = '{{cn}}:{{client_id}}'"))
-            .refuses(holder(site, &site.authority.client("own:a")), "denied")
-            .admits(holder(site, &own)),
+        Restriction::new(
+            TLS,
+            &format!("{CLIENT_CA}\nmqtt.rewrite.client_id = '{{cn}}:{{client_id}}'"),
+        )
+        .refuses(holder(site, &site.authority.client("own:a")), "denied")
+        .admits(holder(site, &own)),
     ]);
-    guards
+    restrictions
 }
 
 /// A client needs a valid path to a CA of its server name.
-fn paths(site: &Site) -> Vec<Guard> {
+fn paths(site: &Site) -> Vec<Restriction> {
     let ca = &site.authority;
     let device = device();
     let flat = root("flat", |ca| ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)));
@@ -98,7 +101,7 @@ fn paths(site: &Site) -> Vec<Guard> {
     let listed = [ca, &device, &flat, &expired, &named].map(|one| one.cert_pem.as_str());
     site.folder.write("listed.crt", &listed.concat());
     let mut paths =
-        Guard::new(TLS, "tls.client_ca = 'listed.crt'\ntls.client_intermediates_max = 1");
+        Restriction::new(TLS, "tls.client_ca = 'listed.crt'\ntls.client_intermediates_max = 1");
     for good in [
         device.identity(),
         flat.client("a"),
@@ -128,7 +131,7 @@ fn paths(site: &Site) -> Vec<Guard> {
     site.folder.write("tenant.pem", &(tenant.cert_pem + &tenant.key_pem));
     site.folder.write("flat.crt", &flat.cert_pem);
     let pair = "{ cert = 'tenant.pem', key = 'tenant.pem', client_ca = 'flat.crt' }";
-    let tenants = Guard::new(TLS, &format!("{CLIENT_CA}\ntls.certificates = [{pair}]"))
+    let tenants = Restriction::new(TLS, &format!("{CLIENT_CA}\ntls.certificates = [{pair}]"))
         .admits(holder(site, &flat.client("a")).server_name("tenant.example"))
         .refuses(holder(site, &ca.client("a")).server_name("tenant.example"), FAILED)
         .refuses(anybody().server_name("tenant.example"), FAILED)
@@ -138,7 +141,7 @@ fn paths(site: &Site) -> Vec<Guard> {
 }
 
 /// Revocation covers the whole path, and outlasts its list.
-fn revocation(site: &Site) -> Vec<Guard> {
+fn revocation(site: &Site) -> Vec<Restriction> {
     let ca = &site.authority;
     let issuing = ca.intermediate("issuing", 1);
     site.folder.write("root.crl", &ca.revocation_list(&[2]));
@@ -146,13 +149,13 @@ fn revocation(site: &Site) -> Vec<Guard> {
     site.folder.write("expired.crl", &ca.expired_revocation_list(&[7]));
     let strict = format!("{CLIENT_CA}\ntls.crl_expired = 'refuse'");
     vec![
-        Guard::new(TLS, &format!("{strict}\ntls.crl = ['root.crl', 'issuing.crl']"))
+        Restriction::new(TLS, &format!("{strict}\ntls.crl = ['root.crl', 'issuing.crl']"))
             .refuses(holder(site, &issuing.numbered_client("a", 7)), FAILED)
             .refuses(holder(site, &ca.intermediate("revoked", 2).client("a")), FAILED)
             .admits(holder(site, &issuing.numbered_client("a", 2))),
-        Guard::new(TLS, &format!("{strict}\ntls.crl = 'expired.crl'"))
+        Restriction::new(TLS, &format!("{strict}\ntls.crl = 'expired.crl'"))
             .refuses(holder(site, &ca.numbered_client("a", 8)), FAILED),
-        Guard::new(
+        Restriction::new(
             TLS,
             &format!("{CLIENT_CA}\ntls.client_auth = 'optional'\ntls.crl = 'expired.crl'"),
         )
@@ -174,27 +177,27 @@ fn offering(site: &Site, provider: CryptoProvider, alpn: &[&str]) -> Visitor {
 }
 
 /// Only the configured versions, algorithms and protocols are served.
-fn algorithms(site: &Site) -> Vec<Guard> {
+fn algorithms(site: &Site) -> Vec<Restriction> {
     let with_cipher = |one| {
         offering(site, CryptoProvider { cipher_suites: vec![one], ..default_provider() }, &[])
     };
     let group =
         |one| offering(site, CryptoProvider { kx_groups: vec![one], ..default_provider() }, &[]);
     vec![
-        Guard::new(TLS, "tls.min_version = '1.3'")
+        Restriction::new(TLS, "tls.min_version = '1.3'")
             .refuses(anybody().tls(site.authority.client_config_for(&[&TLS12], None)), FAILED)
             .admits(anybody()),
-        Guard::new(
+        Restriction::new(
             TLS,
             "tls.ciphers = ['TLS_AES_256_GCM_SHA384', 'ECDHE-ECDSA-AES256-GCM-SHA384']",
         )
         .refuses(with_cipher(cipher_suite::TLS13_AES_128_GCM_SHA256), FAILED)
         .refuses(with_cipher(cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256), FAILED)
         .admits(with_cipher(cipher_suite::TLS13_AES_256_GCM_SHA384)),
-        Guard::new(TLS, "tls.groups = ['P-256']")
+        Restriction::new(TLS, "tls.groups = ['P-256']")
             .refuses(group(kx_group::X25519), FAILED)
             .admits(group(kx_group::SECP256R1)),
-        Guard::new(TLS, "tls.alpn = ['own']")
+        Restriction::new(TLS, "tls.alpn = ['own']")
             .refuses(offering(site, default_provider(), &["mqtt"]), FAILED)
             .admits(offering(site, default_provider(), &["mqtt", "own"]))
             .admits(anybody()),

@@ -1,6 +1,6 @@
-//! Plays a table of guards: keys of a listener, with the clients that they admit and refuse.
+//! Plays a table of restrictions: keys of a listener, with the clients that they admit and refuse.
 //!
-//! A guard gets a listener for each of its ways, and one more that has its keys only after a reload.
+//! A restriction gets a listener for each of its ways, and one more that has its keys only after a reload.
 
 use super::site::{Site, pool};
 use super::visitor::{Layer, Visitor, Way};
@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::sleep;
 
-pub(super) struct Guard {
+pub(super) struct Restriction {
     /// The last way is also played after a reload.
     ways: &'static [Way],
     listener_keys: String,
@@ -24,7 +24,7 @@ enum Step {
     RefuseEventually(Visitor, &'static str),
 }
 
-impl Guard {
+impl Restriction {
     pub(super) fn new(ways: &'static [Way], listener_keys: &str) -> Self {
         Self { ways, listener_keys: listener_keys.to_owned(), pool_keys: "", steps: Vec::new() }
     }
@@ -70,22 +70,22 @@ impl Guard {
 pub(super) const BANNED: &str = "127.66.0.1";
 
 /// Plays all tables in one process, because its start costs more than the clients do.
-pub(super) async fn check(site: &Site, tables: &[Vec<Guard>]) {
+pub(super) async fn check(site: &Site, tables: &[Vec<Restriction>]) {
     let mut at_start = Vec::new();
     let mut reloaded = Vec::new();
-    for guard in tables.iter().flatten() {
-        for way in guard.ways {
-            at_start.push(Row { name: format!("at-start-{}", at_start.len()), guard, way });
+    for restriction in tables.iter().flatten() {
+        for way in restriction.ways {
+            at_start.push(Row { name: format!("at-start-{}", at_start.len()), restriction, way });
         }
-        let way = guard.ways.last().unwrap();
-        reloaded.push(Row { name: format!("reloaded-{}", reloaded.len()), guard, way });
+        let way = restriction.ways.last().unwrap();
+        reloaded.push(Row { name: format!("reloaded-{}", reloaded.len()), restriction, way });
     }
-    let guarded = at_start.iter().map(|row| row.guarded(site));
-    let unguarded = reloaded.iter().map(|row| row.unguarded(site));
-    let _running = site.start(&guarded.chain(unguarded).collect::<String>()).await;
+    let restricted = at_start.iter().map(|row| row.restricted(site));
+    let unrestricted = reloaded.iter().map(|row| row.unrestricted(site));
+    let _running = site.start(&restricted.chain(unrestricted).collect::<String>()).await;
     site.request("POST", &format!("/api/v1/bans?cidr={BANNED}")).await;
     play(site, &at_start).await;
-    site.reload(&reloaded.iter().map(|row| row.guarded(site)).collect::<String>()).await;
+    site.reload(&reloaded.iter().map(|row| row.restricted(site)).collect::<String>()).await;
     play(site, &reloaded).await;
 }
 
@@ -100,11 +100,11 @@ async fn play(site: &Site, rows: &[Row<'_>]) {
         let listeners = site.listeners().await;
         rows.iter().find_map(|row| {
             let closed = &listeners[&row.name].counts.closed;
-            let missing = row.guard.reasons().find(|reason| {
-                let expected = row.guard.reasons().filter(|other| other == reason).count();
+            let missing = row.restriction.reasons().find(|reason| {
+                let expected = row.restriction.reasons().filter(|other| other == reason).count();
                 closed.get(*reason).is_none_or(|count| *count < expected as u64)
             })?;
-            Some(format!("{missing} in {closed:?} of {}", row.guarded(site)))
+            Some(format!("{missing} in {closed:?} of {}", row.restricted(site)))
         })
     };
     wait::for_value("each refusal has its close reason", miscounted, Option::is_none).await;
@@ -114,18 +114,18 @@ async fn play(site: &Site, rows: &[Row<'_>]) {
 /// configured ports, which are all 0 here.
 struct Row<'g> {
     name: String,
-    guard: &'g Guard,
+    restriction: &'g Restriction,
     way: Way,
 }
 
 impl Row<'_> {
-    fn guarded(&self, site: &Site) -> String {
+    fn restricted(&self, site: &Site) -> String {
         let layers: String = self.way.iter().map(|layer| layer.keys()).collect();
-        self.text(site, &(layers + &self.guard.listener_keys), self.guard.pool_keys)
+        self.text(site, &(layers + &self.restriction.listener_keys), self.restriction.pool_keys)
     }
 
     /// Keeps only the certificate, so that the reload has to change an existing TLS identity.
-    fn unguarded(&self, site: &Site) -> String {
+    fn unrestricted(&self, site: &Site) -> String {
         let keys = self.way.contains(&Layer::Tls).then(|| Layer::Tls.keys());
         self.text(site, &keys.unwrap_or_default(), "")
     }
@@ -144,8 +144,8 @@ impl Row<'_> {
         let visit =
             async |visitor: &Visitor| visitor.visit(listener, self.way, &site.authority).await;
         let mut connected = Vec::new();
-        for (index, step) in self.guard.steps.iter().enumerate() {
-            let what = format!("step {} of\n{}", index + 1, self.guarded(site));
+        for (index, step) in self.restriction.steps.iter().enumerate() {
+            let what = format!("step {} of\n{}", index + 1, self.restricted(site));
             match step {
                 Step::Admit(visitor) => match visit(visitor).await {
                     Ok(client) => connected.push(client),
