@@ -19,7 +19,7 @@ use tidegate_api::views::{
 use tidegate_runtime::log::LogLevelError;
 use tidegate_runtime::log::journal::Event;
 use tidegate_tier::closing::instances::InstanceObstacle;
-use tidegate_tier::closing::level::LevelObstacle;
+use tidegate_tier::closing::level_plan::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::resolve::{HostDecision, OrderRequest};
 use tidegate_tier::problems::facts::MemberFacts;

@@ -11,13 +11,13 @@ use hyper::http::request::Parts;
 use serde_json::json;
 use std::net::SocketAddr;
 use tidegate_api::clients;
-use tidegate_api::level::LevelQuery;
+use tidegate_api::level_query::LevelQuery;
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::name::InstanceLevelQuery;
 use tidegate_api::orders::{KickView, OrderView, sum_counts};
 use tidegate_api::route::{OverrideQuery, query_of};
 use tidegate_runtime::clock::now;
-use tidegate_tier::closing::level::LevelObstacle;
+use tidegate_tier::closing::level_plan::LevelObstacle;
 use tidegate_tier::orders::EndpointOverride;
 
 /// Closes connections on all instances, because the client may be connected to any of them.

@@ -13,7 +13,7 @@ mod empty;
 mod help;
 mod import;
 mod init;
-mod level;
+mod level_command;
 mod manual;
 mod name;
 mod orders;
@@ -131,7 +131,7 @@ enum RemoteCommand {
     Empty(orders::EmptyArgs),
     /// Rebalance: move clients off brokers or instances that have more than their share
     #[command(visible_alias = "rebalance")]
-    Level(level::LevelArgs),
+    Level(level_command::LevelArgs),
     /// Change the weight of a broker
     Weight(orders::SetArgs<65_535>),
     /// Change the connection limit of a broker
@@ -312,7 +312,7 @@ impl RemoteCommand {
             Self::Drain(args) => orders::drain(&args, admin),
             Self::Undrain(args) => orders::undrain(&args, admin),
             Self::Empty(args) => orders::empty(&args, admin),
-            Self::Level(args) => level::level(&args, admin),
+            Self::Level(args) => level_command::level(&args, admin),
             Self::Weight(args) => orders::set("weight", &args, admin),
             Self::Max(args) => orders::set("max", &args, admin),
             Self::Drains(args) => remote::drains(&args, admin),

@@ -11,13 +11,13 @@ use tidegate_brokers::pool::{EndpointReport, Policy, Pool, Zones};
 use tidegate_relay::wills::Wills;
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::clock::{now, wall_ms};
-use tidegate_tier::balance::level::{AffinityKey, EndpointLoad, preferred_endpoint};
+use tidegate_tier::balance::excess::{AffinityKey, EndpointLoad, preferred_endpoint};
 use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
-use tidegate_tier::closing::level::{
+use tidegate_tier::closing::level_brake::{LevelBrake, LevelState, LevelStop};
+use tidegate_tier::closing::level_plan::{
     LevelCandidate, LevelEndpoint, LevelObstacle, LevelPlan, LevelTolerance, REST,
 };
-use tidegate_tier::closing::level_brake::{LevelBrake, LevelState, LevelStop};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::peer::PeerCounts;

@@ -16,7 +16,7 @@ pub mod closing;
 pub mod events;
 pub mod history;
 pub mod lenient;
-pub mod level;
+pub mod level_query;
 pub mod listeners;
 pub mod member_reply;
 pub mod member_request;

@@ -7,7 +7,7 @@ use super::client_query::{ClientQuery, ClientSelector, SORTS};
 use super::clients;
 use super::events::{EventQuery, parse_events};
 use super::history::{self, HistoryQuery};
-use super::level::LevelQuery;
+use super::level_query::LevelQuery;
 use super::name::InstanceLevelQuery;
 use super::orders::ReloadOrder;
 use super::route::{OverrideQuery, Route};

@@ -46,7 +46,7 @@ use tidegate_runtime::log::journal::Event;
 use tidegate_runtime::log::{self, LogLevelError, recorder};
 use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::closing::instances::InstanceObstacle;
-use tidegate_tier::closing::level::LevelObstacle;
+use tidegate_tier::closing::level_plan::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::access_control::{AccessDifferences, AccessDigest};
 use tidegate_tier::members::view::{ClusterView, Member, MemberState};

@@ -37,7 +37,7 @@ use tidegate_runtime::log::journal::{Event, Journal};
 use tidegate_runtime::metrics::{ListenerCounts, Metrics};
 use tidegate_runtime::secret::Secret;
 use tidegate_tier::closing::instances::InstanceObstacle;
-use tidegate_tier::closing::level::LevelObstacle;
+use tidegate_tier::closing::level_plan::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::view::MemberState;

@@ -4,7 +4,7 @@
 //!
 //! Reading order: `row`, `table`, `silence`, `failed_logins` and `ration` (eligibility); `backlog` and `queue` (clients that wait for their turn);
 //! `peers` (their records); `least_connections`, the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers near endpoints;
-//! `join_pace` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections
+//! `join_pace` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `excess` is for connections
 //! that exist, `ledger` and `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
 
 mod answer_times;
@@ -14,11 +14,11 @@ mod claims;
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 #[expect(clippy::similar_names, reason = "what a picker picked")]
 mod degraded;
+pub mod excess;
 mod failed_logins;
 mod join_pace;
 mod least_connections;
 mod ledger;
-pub mod level;
 mod peers;
 mod picker;
 mod placement;

@@ -1,7 +1,7 @@
 //! A pool of a single member, for the tests of levelling.
 
-use super::level::{LevelEndpoint, LevelObstacle, LevelPlan, LevelTolerance};
-use crate::balance::level::EndpointLoad;
+use super::level_plan::{LevelEndpoint, LevelObstacle, LevelPlan, LevelTolerance};
+use crate::balance::excess::EndpointLoad;
 use crate::fixtures::endpoint as id;
 use crate::health::snapshot::EndpointState;
 

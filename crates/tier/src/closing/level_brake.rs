@@ -1,7 +1,7 @@
 //! Watches a run of levelling, and slows or stops it when brokers or clients do not cope.
 
 use super::job::{JobPhase, JobProgress, JobVerdict};
-use super::level::{LevelEndpoint, LevelObstacle, LevelPlan, REST};
+use super::level_plan::{LevelEndpoint, LevelObstacle, LevelPlan, REST};
 use crate::endpoint::EndpointId;
 use crate::health::snapshot::EndpointState;
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@
 //! [`goodbye`] has the steps of a single close. What happens to the client's will afterwards is not decided here.
 //!
 //! Reading order: [`job`], [`table`], [`rate`], [`admission`], [`brake`]. Then the causes that have rules of their own: [`empty`], [`down`], [`vanished`], [`unfit`],
-//! [`level`] with [`level_brake`], [`instances`], [`stop`].
+//! [`level_plan`] with [`level_brake`], [`instances`], [`stop`].
 
 pub mod admission;
 pub mod brake;
@@ -15,8 +15,8 @@ mod fixtures;
 pub mod goodbye;
 pub mod instances;
 pub mod job;
-pub mod level;
 pub mod level_brake;
+pub mod level_plan;
 pub mod rate;
 mod schedule;
 pub mod stop;

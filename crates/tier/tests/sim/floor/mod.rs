@@ -17,7 +17,7 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 use tidegate_tier::balance::Eligibility;
-use tidegate_tier::balance::level::{EndpointLoad, excess, own_part};
+use tidegate_tier::balance::excess::{EndpointLoad, excess, own_part};
 
 const SEEDS: u64 = 80;
 

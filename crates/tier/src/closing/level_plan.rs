@@ -1,6 +1,6 @@
-//! Which connections a member closes to level a pool. The shares are computed in [`crate::balance::level`].
+//! Which connections a member closes to level a pool. The shares are computed in [`crate::balance::excess`].
 
-use crate::balance::level::{EndpointLoad, excess, own_part, shares};
+use crate::balance::excess::{EndpointLoad, excess, own_part, shares};
 use crate::endpoint::EndpointId;
 use crate::health::snapshot::EndpointState;
 use std::collections::{BTreeMap, VecDeque};
