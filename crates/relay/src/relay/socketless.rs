@@ -3,10 +3,10 @@
 
 use super::connect::comeback::ComebackState;
 use super::connect::dialer::{BrokerVerdict, ClientEnd, Dialer, FoundBroker};
-use super::connect::joining::Joining;
 use super::connect::pending_client::route_key;
 use super::connect::route::may_fall_back;
 use super::connect::search::BrokerSearch;
+use super::connect::searching_client::SearchingClient;
 use super::connection::Connection;
 use super::details::ConnectionOrigin;
 use super::forward::buffered::BufferCharge;
@@ -138,7 +138,7 @@ impl SocketlessConnection {
             }
             let settings = pool.settings();
             let route_key = route_key(settings.affinity, connect);
-            let joining = Joining {
+            let searcher = SearchingClient {
                 dialer,
                 connection: &self.connection,
                 origin,
@@ -155,7 +155,7 @@ impl SocketlessConnection {
                 started: tokio::time::Instant::now(),
                 state: Mutex::default(),
             };
-            match BrokerSearch::new(&joining).run(client_end.clone()).await {
+            match BrokerSearch::new(&searcher).run(client_end.clone()).await {
                 Ok(FoundBroker { slot, link, answer, .. }) => {
                     self.connection.set_origin(origin);
                     return (answer.verdict == BrokerVerdict::Accepted).then_some((slot, link));

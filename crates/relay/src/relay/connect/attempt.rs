@@ -5,7 +5,7 @@
 
 use super::comeback::report_unserved;
 use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, Dialer};
-use super::joining::Joining;
+use super::searching_client::SearchingClient;
 use crate::relay::details::AwaitedBroker;
 use std::pin::pin;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ type Outcome<L> = Result<Answered<L>, (AttemptEnd, AttemptFailure)>;
 
 /// A client at one broker.
 pub(super) struct Attempt<'a, D> {
-    pub(super) joining: &'a Joining<'a, D>,
+    pub(super) searcher: &'a SearchingClient<'a, D>,
     pub(super) slot: &'a Slot,
     pub(super) endpoint: EndpointId,
     pub(super) started: Instant,
@@ -62,13 +62,13 @@ pub(super) struct Attempt<'a, D> {
 
 impl<D: Dialer> Attempt<'_, D> {
     pub(super) async fn run(&self, limits: &mut SearchLimits<D::Link>) -> Outcome<D::Link> {
-        let Joining { pool, settings, .. } = self.joining;
+        let SearchingClient { pool, settings, .. } = self.searcher;
         let opened = self.open(limits).await;
         let mut link = opened.map_err(|kind| (AttemptEnd::before_connect(kind), kind.into()))?;
-        let waited = self.joining.release_will().await;
+        let waited = self.searcher.release_will().await;
         let sent_at = Instant::now();
         let answer = self.exchange(&mut link, sent_at, limits).await;
-        let state = self.joining.enter(SearchStage::Connecting);
+        let state = self.searcher.enter(SearchStage::Connecting);
         let Some(answer) = answer else {
             limits.abandoned.push((self.endpoint, link));
             let kind = timed_out(ConnectFailure::ConnackTimeout, settings.answer_time(), sent_at);
@@ -96,12 +96,12 @@ impl<D: Dialer> Attempt<'_, D> {
 
     /// Does all that comes before the CONNECT.
     async fn open(&self, limits: &mut SearchLimits<D::Link>) -> Result<D::Link, ConnectFailure> {
-        let dialer = self.joining.dialer;
+        let dialer = self.searcher.dialer;
         let mut link = dialer.reach(self.endpoint, &mut limits.deadline).await?;
-        if matches!(self.joining.settings.transport, Transport::Ws(_)) {
+        if matches!(self.searcher.settings.transport, Transport::Ws(_)) {
             // Boxed because connections to brokers without WebSocket would be as large.
             let upgraded = Box::pin(self.upgrade(&mut link, limits)).await;
-            self.joining.enter(SearchStage::Connecting);
+            self.searcher.enter(SearchStage::Connecting);
             upgraded?;
         }
         Ok(link)
@@ -115,7 +115,7 @@ impl<D: Dialer> Attempt<'_, D> {
         let mut open = OpenRequest::new(self, link, SearchStage::AwaitingUpgrade, Instant::now());
         tokio::select! {
             biased;
-            upgraded = self.joining.dialer.upgrade(open.link, self.endpoint) => {
+            upgraded = self.searcher.dialer.upgrade(open.link, self.endpoint) => {
                 open.state = RequestState::Answered;
                 upgraded
             }
@@ -136,7 +136,7 @@ impl<D: Dialer> Attempt<'_, D> {
         loop {
             tokio::select! {
                 biased;
-                answer = self.joining.dialer.exchange(open.link) => {
+                answer = self.searcher.dialer.exchange(open.link) => {
                     let is_accepted = answer.as_ref().is_ok_and(BrokerAnswer::is_accepted);
                     if !is_accepted && open.state == RequestState::Sent {
                         self.record_failed_login();
@@ -144,7 +144,7 @@ impl<D: Dialer> Attempt<'_, D> {
                     open.state = RequestState::Answered;
                     return Some(answer);
                 }
-                sent_disconnect = self.joining.given_up(), if open.state == RequestState::Sent => {
+                sent_disconnect = self.searcher.given_up(), if open.state == RequestState::Sent => {
                     // Behind a plain proxy, no second broker would know the will.
                     open.close_sending(sent_disconnect || !self.is_first);
                 }
@@ -155,7 +155,8 @@ impl<D: Dialer> Attempt<'_, D> {
 
     /// Returns when the client stops waiting for the answer to a request from `sent_at`.
     async fn wait(&self, stage: SearchStage, sent_at: Instant, limits: &mut SearchLimits<D::Link>) {
-        let Joining { dialer, pool, settings, wills, origin, connection, .. } = self.joining;
+        let SearchingClient { dialer, pool, settings, wills, origin, connection, .. } =
+            self.searcher;
         let mut answer_by = match settings.connack_timeout {
             Some(timeout) => limits.deadline.min(sent_at + timeout),
             None => sent_at + WAIT_MAX,
@@ -183,7 +184,7 @@ impl<D: Dialer> Attempt<'_, D> {
             dialer.sleep_until(answer_by).await;
             // With no other broker to try, the client spends its attempts on waiting here.
             let has_other = !limits.attempts.was_refused() && self.has_alternative(limits);
-            if has_other || Instant::now() >= limits.deadline || !self.joining.is_connected() {
+            if has_other || Instant::now() >= limits.deadline || !self.searcher.is_connected() {
                 return;
             }
             let Some(pause) = limits.attempts.wait_again() else { return };
@@ -194,14 +195,14 @@ impl<D: Dialer> Attempt<'_, D> {
     }
 
     fn record_failed_login(&self) {
-        let by_address = || ClientKey::of(&self.joining.peer.ip().to_string());
+        let by_address = || ClientKey::of(&self.searcher.peer.ip().to_string());
         let client =
-            self.joining.client_key().or_else(by_address).expect("an address is not empty");
-        self.slot.record_failed_login(self.joining.credentials, client);
+            self.searcher.client_key().or_else(by_address).expect("an address is not empty");
+        self.slot.record_failed_login(self.searcher.credentials, client);
     }
 
     fn has_alternative(&self, limits: &SearchLimits<D::Link>) -> bool {
-        let stalled_after = self.joining.settings.answer_time() / 2;
+        let stalled_after = self.searcher.settings.answer_time() / 2;
         self.slot.has_alternative(limits.attempts.excluded(), stalled_after)
     }
 }
@@ -237,7 +238,7 @@ impl<'a, D: Dialer> OpenRequest<'a, D> {
         stage: SearchStage,
         now: Instant,
     ) -> Self {
-        attempt.joining.enter(stage);
+        attempt.searcher.enter(stage);
         Self { attempt, link, stage, sent_at: now, state: RequestState::Sent }
     }
 
@@ -253,9 +254,9 @@ impl<'a, D: Dialer> OpenRequest<'a, D> {
 
 impl<D: Dialer> Drop for OpenRequest<'_, D> {
     fn drop(&mut self) {
-        let Attempt { joining, slot, .. } = *self.attempt;
-        let was_shown = joining.connection.details().awaited.take().is_some();
-        if self.state == RequestState::Answered || !joining.is_mqtt {
+        let Attempt { searcher, slot, .. } = *self.attempt;
+        let was_shown = searcher.connection.details().awaited.take().is_some();
+        if self.state == RequestState::Answered || !searcher.is_mqtt {
             return;
         }
         if self.state == RequestState::Sent {
@@ -265,6 +266,8 @@ impl<D: Dialer> Drop for OpenRequest<'_, D> {
         if !was_shown {
             slot.record_unanswered(self.sent_at);
         }
-        slot.watch_for_late_answer(self.sent_at, || self.link.late_answer(!joining.is_connected()));
+        slot.watch_for_late_answer(self.sent_at, || {
+            self.link.late_answer(!searcher.is_connected())
+        });
     }
 }

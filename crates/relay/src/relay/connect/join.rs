@@ -2,9 +2,9 @@
 
 use super::comeback::ComebackState;
 use super::dialer::{BrokerAnswer, BrokerVerdict, ClientEnd, FoundBroker, KeepAlive};
-use super::joining::Joining;
 use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
 use super::search::BrokerSearch;
+use super::searching_client::SearchingClient;
 use super::sockets::{SocketDialer, SocketLink};
 use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::direction::DisconnectHint;
@@ -57,7 +57,7 @@ pub(crate) async fn join(
         tls: tls.as_ref(),
         upgrade: upgrade.as_deref(),
     };
-    let joining = Joining {
+    let searcher = SearchingClient {
         dialer: &dialer,
         connection: &connection,
         origin: &context.origin,
@@ -74,7 +74,7 @@ pub(crate) async fn join(
         started,
         state: Mutex::default(),
     };
-    let mut search = BrokerSearch::new(&joining);
+    let mut search = BrokerSearch::new(&searcher);
     let outcome = search.run(read_until_end(stream, leftover, guard, connect_info)).await;
     if outcome.is_err() && connect_info.is_none() && context.fallback.is_some() {
         // For a broker of the other pool.
@@ -85,7 +85,7 @@ pub(crate) async fn join(
     if let Some(lease) = lease {
         slot.keep(lease);
     }
-    handle_answer(FoundBroker { slot, endpoint, link: stream, answer }, &joining, guard)
+    handle_answer(FoundBroker { slot, endpoint, link: stream, answer }, &searcher, guard)
 }
 
 /// Reads what the client sends after its CONNECT into `leftover`, where it stays if this is cancelled.
@@ -142,10 +142,10 @@ fn conclude(
 
 fn handle_answer(
     mut found: JoinedBroker,
-    joining: &Joining<'_, SocketDialer<'_>>,
+    searcher: &SearchingClient<'_, SocketDialer<'_>>,
     guard: &mut ConnectionGuard,
 ) -> Result<JoinedBroker, JoinRefusal> {
-    let Joining { dialer, credentials, started, .. } = *joining;
+    let SearchingClient { dialer, credentials, started, .. } = *searcher;
     let took = started.elapsed();
     guard.record_answer(&found.slot, found.endpoint, took);
     let connect_info = dialer.connect_info;

@@ -3,8 +3,8 @@
 use super::attempt::{Answered, Attempt, SearchLimits};
 use super::comeback::report_unserved;
 use super::dialer::{AttemptFailure, BrokerVerdict, ClientEnd, Dialer, FoundBroker};
-use super::joining::Joining;
 use super::pending_client::JoinRefusal;
+use super::searching_client::SearchingClient;
 use crate::relay::details::FailedAttempt;
 use crate::relay::end::ConnectionEnd;
 use tidegate_brokers::pool::fallback::BrokerRequest;
@@ -39,7 +39,7 @@ struct Refusals {
 }
 
 pub(crate) struct BrokerSearch<'a, D: Dialer> {
-    joining: &'a Joining<'a, D>,
+    searcher: &'a SearchingClient<'a, D>,
     limits: SearchLimits<D::Link>,
     /// The number of attempts so far.
     begun: u16,
@@ -57,11 +57,11 @@ pub(crate) struct BrokerSearch<'a, D: Dialer> {
 }
 
 impl<'a, D: Dialer> BrokerSearch<'a, D> {
-    pub(crate) fn new(joining: &'a Joining<'a, D>) -> Self {
-        let attempts = Attempts::new(joining.settings.attempts_max);
-        let deadline = joining.started + joining.join_timeout;
+    pub(crate) fn new(searcher: &'a SearchingClient<'a, D>) -> Self {
+        let attempts = Attempts::new(searcher.settings.attempts_max);
+        let deadline = searcher.started + searcher.join_timeout;
         Self {
-            joining,
+            searcher,
             limits: SearchLimits { attempts, deadline, abandoned: Vec::new() },
             begun: 0,
             has_moved_deadline: false,
@@ -78,25 +78,27 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         &mut self,
         client_end: impl Future<Output = ClientEnd>,
     ) -> SearchResult<D::Link> {
-        let joining = self.joining;
-        let request = (joining.has_fallback)
-            .then(|| joining.pool.fallback().begin_request(joining.peer, joining.client_key()));
+        let searcher = self.searcher;
+        let request = (searcher.has_fallback)
+            .then(|| searcher.pool.fallback().begin_request(searcher.peer, searcher.client_key()));
         let falls_back = async {
             let Some(request) = &request else { return std::future::pending().await };
-            request.wait_for_fallback(|span| joining.sleep(span), || joining.is_connected()).await;
+            request
+                .wait_for_fallback(|span| searcher.sleep(span), || searcher.is_connected())
+                .await;
         };
         let mut outcome = tokio::select! {
             // The answer first: a client that has sent CONNECT and DISCONNECT at once is served.
             biased;
             outcome = self.serve(request.as_ref()) => outcome,
-            () = joining.client_gone(client_end) => Err(CloseReason::ClientGone.into()),
-            () = falls_back => Err(match joining.client() {
+            () = searcher.client_gone(client_end) => Err(CloseReason::ClientGone.into()),
+            () = falls_back => Err(match searcher.client() {
                 ClientState::GivenUp { .. } => CloseReason::ClientGone.into(),
                 _ => CloseReason::NoEndpoint.into(),
             }),
         };
         if let Some((slot, started)) = self.current.take() {
-            let stage = joining.state.lock().stage;
+            let stage = searcher.state.lock().stage;
             self.record_abandoned(&slot, started, stage == SearchStage::Connecting);
         }
         self.record_attempts();
@@ -104,12 +106,12 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             (Some(request), Ok(found)) if found.answer.is_accepted() => request.served(),
             (Some(request), Ok(found)) if request.record_denial() => {
                 // The job that has closed the client would otherwise see only that it got in.
-                report_unserved(joining.wills, joining.origin, joining.connection);
+                report_unserved(searcher.wills, searcher.origin, searcher.connection);
                 let reply = std::mem::take(&mut found.answer.reply);
                 outcome = Err(JoinRefusal { end: CloseReason::ConnectFailed.into(), reply });
             }
             (Some(request), Err(refusal)) if is_an_outage(refusal) || !self.tried.is_empty() => {
-                request.unserved(UnservedCause::Failed, joining.is_connected());
+                request.unserved(UnservedCause::Failed, searcher.is_connected());
             }
             _ => {}
         }
@@ -135,19 +137,20 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     /// Waits for `admission`, and tries the brokers. In a pool with a fallback, the client then
     /// stays until a broker is back or the fallback takes over.
     async fn serve(&mut self, request: Option<&BrokerRequest<'_>>) -> SearchResult<D::Link> {
-        let joining = self.joining;
-        let client_id = || joining.connection.details().client_id.clone();
-        let admitted = joining.pool.admit(joining.peer.ip(), client_id, |span| joining.sleep(span));
+        let searcher = self.searcher;
+        let client_id = || searcher.connection.details().client_id.clone();
+        let admitted =
+            searcher.pool.admit(searcher.peer.ip(), client_id, |span| searcher.sleep(span));
         admitted.await.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error))?;
-        joining.enter(SearchStage::Connecting);
-        if joining.settings.admission.is_some() {
-            self.limits.deadline += joining.started.elapsed();
+        searcher.enter(SearchStage::Connecting);
+        if searcher.settings.admission.is_some() {
+            self.limits.deadline += searcher.started.elapsed();
         }
         loop {
             // Before the pick, because the held connection may have the last place at a broker.
             // But a client that finds no broker keeps its will.
-            if joining.wills.is_any() && joining.pool.has_open_endpoint() {
-                joining.release_will().await;
+            if searcher.wills.is_any() && searcher.pool.has_open_endpoint() {
+                searcher.release_will().await;
             }
             let outcome = self.try_brokers().await;
             let Some(request) = request.filter(|_| outcome.as_ref().is_err_and(is_an_outage))
@@ -156,21 +159,21 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             };
             let is_final = unserved::is_rejected(self.failures()) || self.limits.attempts.is_over();
             if is_final {
-                joining.sleep(unserved::REJECTION_DELAY).await;
+                searcher.sleep(unserved::REJECTION_DELAY).await;
             }
-            request.unserved(UnservedCause::of(self.failures()), joining.is_connected());
-            let is_useless = is_final && !request.expects_fallback(joining.pool);
-            if is_useless || !joining.is_connected() || Instant::now() >= self.limits.deadline {
+            request.unserved(UnservedCause::of(self.failures()), searcher.is_connected());
+            let is_useless = is_final && !request.expects_fallback(searcher.pool);
+            if is_useless || !searcher.is_connected() || Instant::now() >= self.limits.deadline {
                 return outcome;
             }
-            joining.sleep(unserved::REPORT_INTERVAL).await;
+            searcher.sleep(unserved::REPORT_INTERVAL).await;
             self.limits.attempts.start_over();
             self.next_round();
         }
     }
 
     async fn try_brokers(&mut self) -> SearchResult<D::Link> {
-        while self.limits.attempts.has_next(self.joining.client()) {
+        while self.limits.attempts.has_next(self.searcher.client()) {
             let now = Instant::now();
             if now >= self.limits.deadline {
                 break;
@@ -187,7 +190,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                     NoBrokerStep::AskAgain => {}
                     NoBrokerStep::Pause(pause) => {
                         let until = self.limits.deadline.min(Instant::now() + pause);
-                        self.joining.dialer.sleep_until(until).await;
+                        self.searcher.dialer.sleep_until(until).await;
                         self.next_round();
                     }
                     NoBrokerStep::GiveUp => {
@@ -203,14 +206,14 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     fn pick_request(&self) -> PickRequest<'_> {
         PickRequest {
             excluded: self.limits.attempts.excluded(),
-            source: self.joining.peer.ip(),
-            route_key: self.joining.route_key,
+            source: self.searcher.peer.ip(),
+            route_key: self.searcher.route_key,
             allows_last_resort: self.limits.attempts.allows_last_resort(),
         }
     }
 
     async fn pick(&self) -> Result<(Slot, EndpointId), PickError> {
-        let Joining { pool, dialer, .. } = *self.joining;
+        let SearchingClient { pool, dialer, .. } = *self.searcher;
         let mut request = self.pick_request();
         let unfit =
             (self.limits.attempts.was_refused()).then(|| pool.unfit_for_retry(request.excluded));
@@ -232,11 +235,11 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     ) -> Option<FoundBroker<D::Link>> {
         self.begun = self.begun.saturating_add(1);
         if self.begun > 1 {
-            self.joining.dialer.count_retry();
+            self.searcher.dialer.count_retry();
         }
-        let is_first = self.begun == 1 && self.joining.origin.instead_of.is_none();
+        let is_first = self.begun == 1 && self.searcher.origin.instead_of.is_none();
         let (slot, _) = self.current.insert((slot, started));
-        let attempt = Attempt { joining: self.joining, slot, endpoint, started, is_first };
+        let attempt = Attempt { searcher: self.searcher, slot, endpoint, started, is_first };
         let outcome = attempt.run(&mut self.limits).await;
         let (mut slot, _) = self.current.take().expect("no other function takes it meanwhile");
         let (end, failure) = match outcome {
@@ -244,7 +247,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                 slot.answered(
                     latency,
                     answer.is_accepted(),
-                    self.joining.credentials,
+                    self.searcher.credentials,
                     at.into_std(),
                 );
                 match answer.verdict {
@@ -260,14 +263,14 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         self.record_failure(slot, started, end, failure, step);
         self.limits.attempts.record(endpoint, end, step);
         if step == NextStep::RetrySameBroker {
-            self.joining.dialer.sleep_until(started + RETRY_PAUSE).await;
+            self.searcher.dialer.sleep_until(started + RETRY_PAUSE).await;
             self.suspects.clear();
         }
         None
     }
 
     fn situation(&self, slot: &Slot, started: Instant, end: AttemptEnd) -> Situation {
-        let Joining { pool, settings, join_timeout, .. } = *self.joining;
+        let SearchingClient { pool, settings, join_timeout, .. } = *self.searcher;
         let destination = slot.destination(&self.pick_request());
         let mut unreachable_for =
             join_timeout.saturating_sub(self.limits.deadline - Instant::now());
@@ -295,7 +298,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         failure: AttemptFailure,
         step: NextStep,
     ) {
-        let Joining { pool, settings, has_fallback, .. } = *self.joining;
+        let SearchingClient { pool, settings, has_fallback, .. } = *self.searcher;
         let endpoint = slot.endpoint();
         let kind = failure.kind;
         let mut is_of_client = false;
@@ -324,7 +327,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             if is_of_client { slot.refused(kind, started) } else { slot.suspected(kind, started) };
         pool.record_overload(kind);
         self.tried.push(FailedAttempt { endpoint, failure: kind });
-        match suspicion.map(|suspicion| suspicion.of(self.joining.client_key())) {
+        match suspicion.map(|suspicion| suspicion.of(self.searcher.client_key())) {
             Some(suspicion) if kind.blames_at_once() => suspicion.confirm(),
             suspicion => self.suspects.extend(suspicion),
         }
@@ -334,7 +337,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
 
     /// Returns whether the broker has closed the connection because of this one client.
     fn record_refusal(&mut self, slot: &Slot, end: AttemptEnd, failure: AttemptFailure) -> bool {
-        let Joining { pool, connection, peer, .. } = *self.joining;
+        let SearchingClient { pool, connection, peer, .. } = *self.searcher;
         let refusals = &mut self.refusals;
         if !self.limits.attempts.was_refused() {
             refusals.is_of_trial = slot.why() == PickReason::HalfOpen;
@@ -380,7 +383,9 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     fn refusal(&self) -> JoinRefusal {
         let reply = self.refusals.reply.clone();
         let end = match (self.tried.last(), self.pick_error) {
-            _ if !self.joining.is_connected() && reply.is_empty() => CloseReason::ClientGone.into(),
+            _ if !self.searcher.is_connected() && reply.is_empty() => {
+                CloseReason::ClientGone.into()
+            }
             (Some(FailedAttempt { endpoint, failure }), _) => {
                 let cause = format!("{endpoint}: {}", failure.label());
                 ConnectionEnd::with(CloseReason::ConnectFailed, cause)
@@ -394,7 +399,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     /// Stores the number of attempts and the last failures, for `tidegate why` and the access log.
     fn record_attempts(&self) {
         const KEPT_MAX: usize = 8;
-        let mut details = self.joining.connection.details();
+        let mut details = self.searcher.connection.details();
         details.attempts = details.attempts.saturating_add(self.begun);
         details.connack = self.refusals.code;
         if !self.tried.is_empty() {

@@ -18,7 +18,7 @@ use tidegate_tier::joining::client::{ClientState, SearchStage};
 use tidegate_tier::joining::logins::FAILED_AFTER;
 use tokio::time::Instant;
 
-pub(crate) struct Joining<'a, D> {
+pub(crate) struct SearchingClient<'a, D> {
     pub(crate) dialer: &'a D,
     pub(crate) connection: &'a Connection,
     pub(crate) origin: &'a Arc<ConnectionOrigin>,
@@ -37,19 +37,19 @@ pub(crate) struct Joining<'a, D> {
     /// When the client's CONNECT was read.
     pub(crate) started: Instant,
     /// Never contended: the search and the reader of the client run in one task.
-    pub(crate) state: Mutex<JoinState>,
+    pub(crate) state: Mutex<SearchState>,
 }
 
-/// The search sets `stage`, and [`Joining::client_gone`] sets the rest.
+/// The search sets `stage`, and [`SearchingClient::client_gone`] sets the rest.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct JoinState {
+pub(crate) struct SearchState {
     pub(super) stage: SearchStage,
     pub(super) client: ClientState,
     /// The client's close has counted as a failed login, so the broker's answer does not count.
     pub(super) is_login_counted: bool,
 }
 
-impl<D: Dialer> Joining<'_, D> {
+impl<D: Dialer> SearchingClient<'_, D> {
     pub(super) fn client(&self) -> ClientState {
         self.state.lock().client
     }
@@ -59,9 +59,9 @@ impl<D: Dialer> Joining<'_, D> {
     }
 
     /// Moves on to `stage`, and returns the state before that.
-    pub(super) fn enter(&self, stage: SearchStage) -> JoinState {
+    pub(super) fn enter(&self, stage: SearchStage) -> SearchState {
         let mut current = self.state.lock();
-        JoinState { stage: std::mem::replace(&mut current.stage, stage), ..*current }
+        SearchState { stage: std::mem::replace(&mut current.stage, stage), ..*current }
     }
 
     /// Follows the client from its close, which is `end`. Returns when it waits no longer.
