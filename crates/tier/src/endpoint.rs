@@ -40,7 +40,7 @@ impl From<SocketAddr> for EndpointId {
 /// An endpoint that discovery found for a pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Its address.
+    /// The endpoint's address.
     pub id: EndpointId,
     /// Share of the connections relative to the other endpoints, 1 to 65535.
     pub weight: u16,
@@ -50,7 +50,8 @@ pub struct Target {
     pub max_connections: Option<u32>,
     /// The DNS name that led to this address, for display and the `Host` header of HTTP requests. Empty for fixed addresses.
     pub name: String,
-    /// The one of several configured names that led here, for the certificate. Never a name from a DNS answer. Empty otherwise.
+    /// If several names are configured, the one that led to this address, for the check of the
+    /// certificate. It is never a name from a DNS answer. Empty otherwise.
     pub domain: String,
 }
 
@@ -65,7 +66,8 @@ impl BrokerName {
         Self(xxh3_64(format!("{name}:{port}").as_bytes()))
     }
 
-    /// Of those targets of a pool that have a name of their own: no other address of the same family has it.
+    /// The names of those targets of a pool that have one of their own: no other address of the
+    /// same family has it.
     pub fn of_each<'a>(targets: impl Iterator<Item = &'a Target>) -> BTreeMap<EndpointId, Self> {
         let mut owners = BTreeMap::new();
         for target in targets.filter(|target| !target.name.is_empty()) {

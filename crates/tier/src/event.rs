@@ -20,8 +20,9 @@ pub enum PoolEvent {
     /// An attempt that started at this time has failed; the client is set if it has an id. Successes are counted in the picker, without an
     /// event.
     ConnectFailed(EndpointId, ConnectFailure, Instant, Option<ClientKey>),
-    /// The same, but perhaps because of the client, which no other endpoint accepted. Only reported, not held against the endpoint.
-    /// An overdue attempt that is still open has the current time.
+    /// An attempt that started at this time has failed, perhaps because of the client, which no
+    /// other endpoint accepted. It is only reported, not held against the endpoint. An overdue
+    /// attempt that is still open has the current time.
     ConnectSuspected(EndpointId, ConnectFailure, Instant),
     /// An attempt succeeded on an endpoint in its half-open trial.
     TrialPassed(EndpointId),
@@ -79,7 +80,7 @@ impl PeerVerdict {
 pub enum ProbeResult {
     /// The endpoint answered as expected, after this time.
     Up(Duration),
-    /// The same, and the answer was a CONNACK that accepted the probe as a client.
+    /// The endpoint answered after this time, with a CONNACK that accepted the probe as a client.
     Accepted(Duration),
     /// Healthy, but accepts no new connections (EMQX evacuation, CONNACK 0x9C/0x9D).
     Draining(String),
@@ -87,7 +88,7 @@ pub enum ProbeResult {
     Full(String),
     /// No valid answer. The reason is for display and has at most 200 bytes.
     Down(String),
-    /// The same, because the host refuses the connection.
+    /// The endpoint is down, because its host refuses the connection.
     Refused,
     /// Accepted the connection and did not answer in time. It may still answer others.
     Silent(String),
@@ -107,8 +108,8 @@ pub enum ConnectFailure {
     DialTimeout,
     /// Closed before the CONNACK, and the broker may have read the CONNECT.
     ClosedBeforeConnack,
-    /// Closed at once, without reading it, as a broker at its limit of connections does. It has the label of the one above, and the same
-    /// name in a hand-over.
+    /// Closed at once, without reading the CONNECT, as a broker at its limit of connections does.
+    /// It has the label of `ClosedBeforeConnack`, and that name in a hand-over.
     #[serde(rename = "ClosedBeforeConnack", skip_deserializing)]
     ClosedUnread,
     /// No CONNACK within `connack_timeout`.
@@ -178,8 +179,9 @@ impl ConnectFailure {
         }
     }
 
-    /// Whether it counts against the endpoint by itself. Any other failure counts only if another broker then accepts the same client. It may
-    /// be the client's own, as with a quota or a wrong path, or common to all brokers, as with a timeout.
+    /// Whether the failure counts against the endpoint by itself. Any other failure counts only if
+    /// another broker then accepts the same client. It may be the client's own, as with a quota or
+    /// a wrong path, or common to all brokers, as with a timeout.
     pub const fn blames_at_once(self) -> bool {
         matches!(self, Self::TcpRefused | Self::TlsFailed)
     }

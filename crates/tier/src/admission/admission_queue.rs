@@ -70,18 +70,18 @@ struct Storm {
 /// The decision on a client's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdmissionDecision {
-    /// It may connect.
+    /// The client may connect.
     Admitted,
-    /// It waits until [`ServeResult::admitted`] lists it, or gives up.
+    /// The client waits until [`ServeResult::admitted`] lists it, or gives up.
     Queued {
-        /// Identifies it while it waits.
+        /// Identifies the client while it waits.
         id: u64,
-        /// How long it waits before it gives up.
+        /// How long the client waits before it gives up.
         max_wait: Duration,
         /// The client that it displaced, which is refused.
         displaced: Option<u64>,
     },
-    /// It could not be served in time.
+    /// The client could not be served in time.
     Refused,
 }
 
@@ -182,7 +182,9 @@ impl AdmissionQueue {
         let configured = self.budget.per_second;
         let demand = self.share.tier_demand(now);
         let mut budget = self.share.budget();
-        // The adaptive budget of a member without new clients, as in a stop, never grows. The others report no limit at this demand.
+        // An adaptive budget only grows with new clients, which a member that stops does not get.
+        // Without any measurement, allow as much as the tier's demand, at which no other member
+        // reports a limit.
         if self.pace.as_ref().is_some_and(|pace| !pace.is_informed()) {
             budget = budget.max(demand.min(configured.into()));
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 pub(super) struct Demand {
     per_second: f64,
     at: Instant,
-    /// In seconds.
+    /// The time constant of the average, in seconds.
     tau: f64,
 }
 
@@ -43,9 +43,10 @@ impl Demand {
 pub struct DemandReport {
     /// Requests per second, admitted or not, plus the waiting clients, which should be served within a second.
     pub demand: f64,
-    /// Clients it could have admitted but left to the others, since it started.
+    /// Clients that the member could have admitted but left to the others, since it started.
     pub given: f64,
-    /// Clients per second that the brokers can take, by its own measurements; 0: unknown, or it sent none.
+    /// Clients per second that the brokers can take, by the member's own measurements; 0: unknown,
+    /// or it sent them no clients.
     pub allows: f64,
 }
 

@@ -10,11 +10,11 @@ const FAILING_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SourceFailure {
-    /// First failure of its source.
+    /// When the source first failed.
     pub(crate) since_ms: u64,
     /// Older events do not count.
     pub(crate) from_ms: u64,
-    /// Its broker refused the login.
+    /// The failure is a login that a broker refused, and not a failed TLS handshake.
     pub(crate) is_login: bool,
     /// Clients are connected to the pool's brokers, through this member or another.
     pub(crate) has_clients: bool,

@@ -13,13 +13,13 @@ const KNOWN_PER_NEW_CLIENT: usize = 9;
 /// A client that waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueuedClient {
-    /// Identifies it to the caller.
+    /// Identifies the client to the caller.
     pub id: u64,
     /// Address prefix, hashed by [`super::SourceKey`].
     pub prefix: u64,
-    /// It was connected before.
+    /// The client was connected before.
     pub is_known: bool,
-    /// It is not served after this.
+    /// The client is not served after this time.
     pub deadline: Instant,
 }
 

@@ -109,7 +109,8 @@ impl SourceRates {
         self.evaluate(source, limit, now, true)
     }
 
-    /// Like [`Self::take`], without counting the client. Call that once the client has proved that it belongs to the source.
+    /// Like [`Self::take`], without counting the client. Call `take` once the client has proved
+    /// that it belongs to the source.
     pub fn check(&self, source: u64, limit: &SourceRateLimit, now: Instant) -> bool {
         self.evaluate(source, limit, now, false).is_ok()
     }

@@ -12,7 +12,8 @@ const ROWS: u16 = 8192;
 /// One site, as in the response rate limiting of other name servers.
 const PREFIXES: Prefixes = Prefixes { v4: 24, v6: 56 };
 
-/// See the module.
+/// Limits the replies of the name server to each network, so that queries with a forged source
+/// cannot flood it.
 #[derive(Debug)]
 pub struct ReplyLimit {
     key: SourceKey,

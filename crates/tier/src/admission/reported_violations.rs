@@ -28,7 +28,7 @@ pub(crate) fn name(client: IpAddr, prefixes: Prefixes) -> u64 {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReportedSource {
-    /// Its key in this member's table.
+    /// The source's key in this member's table.
     pub(crate) key: u64,
     pub(crate) name: u64,
     /// Violations of the kind that was counted last.

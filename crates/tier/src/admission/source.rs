@@ -20,7 +20,7 @@ pub struct Prefixes {
 #[derive(Clone, Copy)]
 pub struct SourceKey(pub u64);
 
-/// The key may be a secret.
+/// Hides the key, which may be a secret.
 impl fmt::Debug for SourceKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SourceKey")

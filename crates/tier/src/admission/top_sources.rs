@@ -14,7 +14,7 @@ pub(super) const TOP_SOURCES_MAX: usize = 64;
 pub struct TopSource {
     /// Hash of the source.
     pub source: u64,
-    /// Its connection rate or its open connections on that member.
+    /// The source's connection rate or its open connections on that member.
     pub amount: f64,
 }
 

@@ -23,13 +23,14 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use tidegate_wire::network::Network;
 
-/// 640 KiB.
+/// Rows of the table of suspects, which then takes 640 KiB.
 const SUSPECT_ROWS: usize = 2048;
 
-/// 128 KiB: four times as many slots as the tier has automatic bans.
+/// Rows of the table of banned sources, which then takes 128 KiB. It has four times as many slots
+/// as the tier has automatic bans.
 const BANNED_ROWS: usize = 512;
 
-/// 512 KiB.
+/// Rows of the table of sources that were served, which then takes 512 KiB.
 const SERVED_ROWS: usize = 4096;
 
 /// How long a served source is remembered. A broken password database is repaired within a day.
@@ -47,9 +48,9 @@ pub enum ViolationKind {
     LoginRefused,
     /// The TLS handshake failed.
     TlsFailed,
-    /// It reconnected at once again and again, or competes for a client id.
+    /// The client reconnected at once again and again, or competes for a client id.
     Flapping,
-    /// A limit per source refused it.
+    /// A limit per source refused the client.
     LimitBroken,
     /// A [`Self::BadConnect`] without a single byte. Monitoring does this on every member, so each member counts only its own.
     Silence,
@@ -83,13 +84,17 @@ pub struct TargetPool<'a> {
 pub struct Settings {
     /// [`ViolationKind::BadConnect`] within `window` that lead to a ban, 2 to 65535; `None`: not counted.
     pub bad_connects: Option<u16>,
-    /// The same for [`ViolationKind::LoginRefused`].
+    /// Violations of the kind [`ViolationKind::LoginRefused`] within `window` that lead to a ban.
+    /// `None`: not counted.
     pub refused_logins: Option<u16>,
-    /// The same for [`ViolationKind::TlsFailed`].
+    /// Violations of the kind [`ViolationKind::TlsFailed`] within `window` that lead to a ban.
+    /// `None`: not counted.
     pub tls_failures: Option<u16>,
-    /// The same for [`ViolationKind::Flapping`].
+    /// Violations of the kind [`ViolationKind::Flapping`] within `window` that lead to a ban.
+    /// `None`: not counted.
     pub flaps: Option<u16>,
-    /// The same for [`ViolationKind::LimitBroken`].
+    /// Violations of the kind [`ViolationKind::LimitBroken`] within `window` that lead to a ban.
+    /// `None`: not counted.
     pub limits_broken: Option<u16>,
     /// How long a violation counts at most.
     pub window: Duration,
@@ -104,7 +109,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// At least 2: what happens after the first violation shows whose fault it is.
+    /// The violations of this kind that lead to a ban. The limit is at least 2, because only what
+    /// happens after the first violation shows whose fault it is.
     fn limit(&self, violation: ViolationKind) -> Option<u16> {
         let limit = match violation {
             ViolationKind::BadConnect | ViolationKind::Silence => self.bad_connects,
@@ -453,7 +459,8 @@ impl Violations {
         is_source && self.was_served(source, now_ms) && self.evidence.values().any(is_failing)
     }
 
-    /// Grows only with the configured pools.
+    /// The evidence for a pool, created at its first use. The map needs no limit, because it grows
+    /// only with the configured pools.
     fn evidence(&mut self, pool: &str) -> &mut Evidence {
         if !self.evidence.contains_key(pool) {
             self.evidence.insert(pool.to_owned(), Evidence::default());

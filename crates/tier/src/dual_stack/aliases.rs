@@ -12,7 +12,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// See the module.
+/// The addresses of a pool that are no endpoints: further addresses of its brokers, and unused
+/// ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Aliases {
     by_broker: BTreeMap<EndpointId, Vec<EndpointId>>,
@@ -30,7 +31,7 @@ impl Aliases {
         self.unused.extend(addresses);
     }
 
-    /// The brokers that have aliases, with those.
+    /// Each broker that has aliases, with its aliases.
     pub fn iter(&self) -> impl Iterator<Item = (EndpointId, &[EndpointId])> {
         self.by_broker.iter().map(|(broker, aliases)| (*broker, &aliases[..]))
     }

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct FamilySelection {
     /// The endpoints, in the order of the answer.
     pub targets: Vec<Target>,
-    /// The other addresses.
+    /// The addresses of the answer that are not endpoints.
     pub aliases: Aliases,
     /// The names with several addresses of both families, and whether their IPv6 addresses are endpoints.
     pub uses_ipv6: BTreeMap<String, bool>,
@@ -58,8 +58,10 @@ impl FamilySelection {
     }
 }
 
-/// From when all IPv4 addresses are down until as many of them answer as of the others. Otherwise the first broker to listen on IPv4 would
-/// get all clients. They stay endpoints meanwhile, so that they are probed.
+/// Whether a name's IPv6 addresses must be endpoints. They become so when all IPv4 addresses are
+/// down, and stay so until as many brokers answer over IPv4 as over IPv6. Otherwise the first
+/// broker to listen on IPv4 would get all clients. The IPv4 addresses stay endpoints meanwhile, so
+/// that they are probed.
 fn needs_ipv6(ipv4: &[EndpointId], ipv6: &[EndpointId], snapshot: &PoolSnapshot) -> bool {
     use EndpointState::{Down, Unproven, Vanished};
     let state = |id: &EndpointId| {

@@ -6,10 +6,12 @@
 /// Refused retries that are allowed at once. With ten, a hundred devices over a quota left none for the good clients of a full broker.
 const RETRIES_MAX: u32 = 100;
 
-/// So many first attempts earn one retry. In a long outage, the brokers thus get a tenth more logins than behind a plain proxy.
+/// How many first attempts earn one retry. In a long outage, the brokers thus get a tenth more
+/// logins than behind a plain proxy.
 const ATTEMPTS_PER_RETRY: u32 = 10;
 
-/// Counted in first attempts. It is full at the start.
+/// The retries that a pool may still spend on refused clients, counted in first attempts. The
+/// budget is full at the start.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RetryBudget {
     owed: u32,

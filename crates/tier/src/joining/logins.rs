@@ -24,15 +24,16 @@ const LASTS_S: usize = 30;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FailingLogins {
-    /// Those that failed in the last window.
+    /// The logins that failed in the last window.
     pub failed: u64,
-    /// Those that were accepted in it.
+    /// The logins that were accepted in the last window.
     pub accepted: u64,
-    /// The mean time after which they failed.
+    /// The mean time after which the logins failed.
     pub after_ms: u64,
-    /// The most logins that were accepted within such a time, since shortly before they began to fail.
+    /// The most logins that were accepted within a span of `after_ms`, since shortly before they
+    /// began to fail.
     pub accepted_most: u64,
-    /// Seconds since then.
+    /// Seconds since the logins began to fail.
     pub for_s: u64,
 }
 
@@ -91,7 +92,8 @@ impl LoginWatch {
     }
 
     fn advance(&mut self, now: Instant) {
-        // After so many, all are empty.
+        // After `LASTS_S` steps, all remembered seconds are empty, so a longer pause needs no more
+        // steps.
         for _ in 0..=LASTS_S {
             if now < self.current_ends_at {
                 return;

@@ -15,10 +15,12 @@ pub const CLAIMS_MAX: usize = 32;
 pub struct Claim {
     /// Higher than that of every claim that the member knew. Claims are served in this order, and by member name if they are equal.
     pub number: u64,
-    /// 0: a client that came alone is in the counts already, and the member only asks for answers.
+    /// The number of waiting clients. 0: a client that came alone is in the counts already, and the
+    /// member only asks for answers.
     pub clients: u32,
-    /// Among equal endpoints, they get the one where their member has the fewest connections. Otherwise the first. Only the latter leads to
-    /// the same counts in whatever order many claims are served.
+    /// Whether the clients get, among equal endpoints, the one where their member has the fewest
+    /// connections. Otherwise they get the first. Only the latter leads to the same counts in
+    /// whatever order many claims are served.
     pub evens_member: bool,
 }
 
@@ -43,7 +45,7 @@ impl Answer {
         answers.dedup_by_key(|answer| answer.pool);
     }
 
-    /// Whether it is about this pool.
+    /// Whether the answer is about this pool.
     pub fn is_for(&self, pool: &str) -> bool {
         self.pool == xxh3_64(pool.as_bytes())
     }

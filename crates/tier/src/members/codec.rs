@@ -38,7 +38,7 @@ const COMMIT: u16 = 2;
 
 const ANSWERS: u16 = 3;
 
-/// Only in a gossiped record.
+/// The section with the members for which a gossiped record is meant.
 const READERS: u16 = 4;
 
 /// Sections of a pool.
@@ -54,7 +54,8 @@ const CLAIMS: u16 = 5;
 
 const WILL_KEYS: u16 = 6;
 
-/// Of one pool of a member. Like 16 and 17 in [`super::record`], it stays among the record's sections until it is needed.
+/// The section with what a member publishes for the tier's name, in the record of one of its pools.
+/// Like the sections 16 and 17 in [`super::record`], it is only decoded when it is needed.
 const NAME: u16 = 18;
 
 /// Why bytes cannot be decoded.
@@ -168,7 +169,7 @@ pub fn encode(update: &MemberUpdate, with_endpoints: bool) -> Option<Vec<u8>> {
 }
 
 /// Decodes an update. Its lists of endpoints are stored in `lists`. If it has only their hashes, they are looked up there.
-// scripts/bench/instructions.py counts its calls.
+// scripts/bench/instructions.py counts the calls of this function by its name.
 #[inline(never)]
 pub fn decode(bytes: &[u8], lists: &mut KnownLists) -> Result<DecodedUpdate, DecodeError> {
     let wire: WireUpdate = unpack(bytes)?;
@@ -230,7 +231,8 @@ pub(super) fn name_section(report: &NameReport) -> Option<(u16, Vec<u8>)> {
     Some((NAME, options().serialize(report).ok()?))
 }
 
-/// A later release may append more. A malformed section counts as none, and does not cost the member its counts.
+/// Decodes what a member publishes for the tier's name. A later release may append more. A
+/// malformed section counts as none, and does not cost the member its counts.
 pub(super) fn name_report(sections: &ExtraSections) -> Option<NameReport> {
     let (_, bytes) = sections.iter().find(|(id, _)| *id == NAME)?;
     options().allow_trailing_bytes().deserialize(bytes).ok().filter(NameReport::is_bounded)
@@ -249,12 +251,12 @@ fn take(sections: &mut ExtraSections, number: u16) -> Option<Vec<u8>> {
     Some(sections.remove(at).1)
 }
 
-/// A later release may append more.
+/// Decodes a list, and ignores the bytes after it: a later release may append more.
 fn unpack_list<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, DecodeError> {
     options().allow_trailing_bytes().deserialize(bytes).map_err(|_| DecodeError::Malformed)
 }
 
-/// Nearly all records have no claims, which is an empty section.
+/// Encodes the claims of a record. Nearly all records have none, which gives an empty section.
 fn pack_claims(claims: &[Claim]) -> Option<Vec<u8>> {
     if claims.is_empty() { Some(Vec::new()) } else { options().serialize(claims).ok() }
 }

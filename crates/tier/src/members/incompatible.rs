@@ -31,11 +31,11 @@ const STEP_MS: u64 = 5000;
 /// Why an instance cannot be a member here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Incompatibility {
-    /// Its messages have the format of another release.
+    /// The instance's messages have the format of another release.
     Format,
-    /// It sends with a key that is not in `cluster.keys_file`.
+    /// The instance sends with a key that is not in `cluster.keys_file`.
     Key,
-    /// Its clock and ours differ too much.
+    /// The instance's clock and ours differ too much.
     Clock {
         /// How far its clock is ahead of ours.
         ahead_ms: i64,

@@ -15,24 +15,25 @@ use std::time::Duration;
 /// The reports about one member, from those members that are received here.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Votes {
-    /// They received it within [`timing::DEAD_AFTER`].
+    /// The members that have received the member in question within [`timing::DEAD_AFTER`].
     pub received: usize,
-    /// They did not.
+    /// The members that have not received the member in question within that time limit.
     pub missed: usize,
 }
 
 /// The state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Liveness {
-    /// It is received here.
+    /// The member is received here.
     Received,
-    /// It has been silent for a while and is queried.
+    /// The member has been silent for a while and is queried.
     Doubted,
-    /// Others receive it.
+    /// Other members receive this member.
     ReceivedByOthers,
-    /// Others receive it, and it has been silent here for so long that there must be no path to this instance.
+    /// Other members receive this member, and it has been silent here for so long that there must
+    /// be no path to this instance.
     Indirect,
-    /// Most members do not receive it.
+    /// Most members do not receive this member.
     Dead,
 }
 
@@ -56,7 +57,8 @@ pub fn liveness(silence: Duration, votes: Votes) -> Liveness {
     }
 }
 
-/// So many messages without the socket running empty show that this process cannot keep up. Linux's default buffer holds about 200.
+/// The number of messages without the socket running empty which shows that this process cannot
+/// keep up. Linux's default buffer holds about 200.
 pub const BACKLOG_MESSAGES: usize = 128;
 
 /// Whether a member's silence may be datagrams that the own, full socket has dropped. In an overloaded tier, the reports of the others are no

@@ -24,7 +24,7 @@ const RAISE_GAP_MIN: Duration = Duration::from_secs(60);
 /// Another start of our name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OtherInstance {
-    /// Its generation.
+    /// The other instance's generation.
     pub generation: u64,
     /// The address that it advertises.
     pub addr: SocketAddr,
@@ -48,7 +48,7 @@ struct Duplicate {
     other_instance: OtherInstance,
     received_at: Instant,
     reported_at: Instant,
-    /// It was received directly. Once it has ended, the name is free.
+    /// The duplicate was received directly. Once it has ended, the name is free.
     is_direct: bool,
 }
 
@@ -118,7 +118,9 @@ impl NameConflicts {
         }
     }
 
-    /// If this happens again soon, the other instance is alive. It is not received here, or it advertises our address.
+    /// Restarts with a generation above that of `other`. If the conflict returns soon, the other
+    /// instance is alive, and is recorded as a duplicate: it is not received here, or it advertises
+    /// our address.
     fn raise_generation(&mut self, other: OtherInstance, now: Instant) -> NameConflict {
         let again =
             self.raised_at.is_some_and(|at| now.saturating_duration_since(at) < RAISE_GAP_MIN);

@@ -28,21 +28,23 @@ pub struct PoolReport {
     pub pool: String,
     /// Fingerprint of the configuration that must be the same on all instances.
     pub fingerprint: u64,
-    /// The same for its listeners, for display.
+    /// Fingerprint of the configuration of the pool's listeners, for display.
     pub listeners: u64,
     /// Counts, rate, health.
     pub facts: PoolFacts,
     /// The jobs that close connections, of all pools. One report of a member has them.
     pub jobs: Option<Vec<JobReport>>,
-    /// The same for what it publishes for the tier's name.
+    /// What the member publishes for the tier's name. One report of a member has it.
     pub name: Option<NameReport>,
     /// The access control of all its listeners. One report of a member has it.
     pub access_control: Option<AccessDigest>,
 }
 
 impl PoolReport {
-    /// The record of a large filter of holds. In that of a pool, it would be sent with every change of a count and every answer to a claim.
-    /// Members take the filter from any record, and ignore a pool that they do not have. The fingerprints leave a sum of them unchanged.
+    /// A report that carries only a large filter of holds. In the record of a pool, the filter
+    /// would be sent with every change of a count and every answer to a claim. Members take the
+    /// filter from any record, and ignore a pool that they do not have. The fingerprints leave a
+    /// sum of them unchanged.
     pub fn of_holds(will_keys: KeyFilter) -> Self {
         Self {
             pool: "(holds)".to_owned(),

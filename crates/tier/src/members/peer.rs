@@ -22,17 +22,21 @@ pub struct PeerCounts {
     pub rate: f64,
     /// The peer's own connections per endpoint, pending and established.
     pub counts: ConnectionCounts,
-    /// Its clients that are not in the counts yet. `None`: its release makes and answers no claims.
+    /// The peer's clients that are not in the counts yet. `None`: its release makes and answers no
+    /// claims.
     pub claims: Option<Vec<Claim>>,
-    /// The last claim of this member that it had received when it took the counts, or before; 0 if none.
+    /// The last claim of this member that the peer had received when it took the counts, or before;
+    /// 0 if none.
     pub answered: u64,
-    /// Its release leaves a gap alone that another member has filled. Those up to 0.2.0 fill it again if news is late.
+    /// The peer's release leaves a gap alone that another member has filled. Releases up to 0.2.0
+    /// fill it again if news is late.
     pub fills_gaps_once: bool,
     /// The counts come from other members, so the lack of newer ones does not mean that nothing has changed.
     pub is_indirect: bool,
-    /// It has probably died with its connections, or only its gossip arrives. They still count against limits, but not in the choice of an endpoint.
+    /// The peer has probably died with its connections, or only its gossip arrives. Its connections
+    /// still count against limits, but not in the choice of an endpoint.
     pub is_unresponsive: bool,
-    /// Where the other members reach it. It shows the peer's zone.
+    /// Where the other members reach the peer. This shows the peer's zone.
     pub address: IpAddr,
 }
 
@@ -47,15 +51,17 @@ pub struct PoolFacts {
     pub reported_health: Vec<(EndpointId, ReportedHealth)>,
     /// Demand on the pool's budget for new connections. `None`: it has no budget.
     pub demand: Option<DemandReport>,
-    /// The same for its budget for TLS handshakes.
+    /// Demand on the pool's budget for TLS handshakes. `None`: it has no such budget.
     pub handshakes: Option<DemandReport>,
     /// Usage by the sources of its clients.
     pub source_usage: SourceUsage,
     /// The logins of the clients whose wills the member holds after a planned close, for earlier releases.
     pub wills: WillFilter,
-    /// Their client ids and topics, for all pools; sent in one record of the member only.
+    /// The client ids and will topics of the clients whose wills the member holds, for all pools.
+    /// Only one record of the member has them.
     pub will_keys: KeyFilter,
-    /// Its clients that wait for the answers of the other members, oldest first. `None`: its release makes and answers no claims.
+    /// The member's clients that wait for the answers of the other members, oldest first. `None`:
+    /// its release makes and answers no claims.
     pub claims: Option<Vec<Claim>>,
 }
 
@@ -117,24 +123,24 @@ impl PoolFacts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum ReportedHealth {
-    /// It takes connections.
+    /// The endpoint takes connections.
     Up = 0,
     /// No probe has answered yet.
     #[default]
     Unproven = 1,
-    /// Its probes fail.
+    /// The endpoint's probes fail.
     Down = 2,
     /// Connects of clients fail.
     Ejected = 3,
-    /// It is evacuating and accepts no new connections.
+    /// The endpoint is evacuating and accepts no new connections.
     Evacuating = 4,
-    /// It is full.
+    /// The endpoint is full.
     Full = 5,
     /// Discovery no longer finds it, and connections are left.
     Vanished = 6,
     /// Probes succeed, but no client can connect. It still takes connections, because all endpoints may be affected alike.
     Failing = 7,
-    /// Its MQTT port accepts connections, but the port of its API refuses them.
+    /// The endpoint's MQTT port accepts connections, but the port of its API refuses them.
     PortOnly = 8,
 }
 

@@ -41,7 +41,7 @@ pub struct PushSchedule {
     paced_until: Option<Instant>,
     /// The last push with changes was repeated.
     repeated: bool,
-    /// There are claims, published or not.
+    /// This member has open claims, published or not.
     has_claims: bool,
     /// When claims were last pushed.
     claimed_at: Option<Instant>,

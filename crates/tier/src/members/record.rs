@@ -160,7 +160,7 @@ impl SinceLastHeard {
 pub struct MemberUpdate {
     /// The member's name.
     pub id: String,
-    /// Its restart counter.
+    /// The member's restart counter.
     pub generation: u64,
     /// The address that peers send to.
     pub addr: SocketAddr,

@@ -14,10 +14,12 @@ use std::time::{Duration, Instant};
 /// An address from the configuration is missing after this time. A restart of the process takes less.
 const MISSING_AFTER: Duration = Duration::from_secs(30);
 
-/// The same for an address from DNS, which lists a pod before it runs, and whose caches list it after it has ended.
+/// An address from DNS is missing after this time. It is long, because DNS lists a pod before it
+/// runs, and caches list it after it has ended.
 const MISSING_IN_DNS_AFTER: Duration = Duration::from_secs(180);
 
-/// The same after a planned stop, which leaves time to reboot the host.
+/// An address is missing this long after a planned stop of its instance, which leaves time to
+/// reboot the host.
 const MISSING_AFTER_STOP: Duration = Duration::from_secs(600);
 
 /// How often an address that no member advertises is queried. Two queries may get lost before it is missing.
@@ -49,13 +51,13 @@ pub struct SeedAddresses {
 /// Whether the instance at the address of a seed is there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeedState {
-    /// It is this instance.
+    /// The address belongs to this instance.
     Own,
-    /// It is there, has only just fallen silent, or is listed as a lost member.
+    /// The instance is there, has only just fallen silent, or is listed as a lost member.
     Accounted,
     /// No member was seen there yet, but one may still start.
     Awaited,
-    /// It has ended in order, and may still come back.
+    /// The instance has ended in order, and may still come back.
     Stopped,
     /// No member has been there since this time.
     Missing(Instant),
@@ -68,7 +70,7 @@ pub struct ExpectedMember {
     pub address: SocketAddr,
     /// The member that was last seen there.
     pub name: Option<Arc<str>>,
-    /// Whether it is there.
+    /// Whether the instance is there.
     pub state: SeedState,
 }
 
@@ -130,7 +132,7 @@ struct SeedEntry {
     origin: SeedOrigin,
     /// The member that was last seen there.
     holder: Option<Arc<str>>,
-    /// When that was, or else when the address became a seed.
+    /// When a member was last seen at the address, or else when the address became a seed.
     seen_at: Instant,
     queried_at: Instant,
     has_stopped: bool,
@@ -263,7 +265,9 @@ impl SeedRoster {
         is_replaced || (is_struck_off || has_left_dns) && !self.is_listed(&member.id)
     }
 
-    /// DNS may drop a lost member at any time. A new one must be seen in DNS first, or its removal could not be noticed.
+    /// Whether the verdict on a member needs a fresh look-up of the seeds. DNS may drop a lost
+    /// member at any time. A new one must be seen in DNS first, or its removal could not be
+    /// noticed.
     fn awaits_lookup(&self, member: &Member, now: Instant) -> bool {
         let is_named = self.named_by_dns.contains(&member.id);
         match member.state {
@@ -274,7 +278,8 @@ impl SeedRoster {
     }
 }
 
-/// An old process ends by itself, and is never expected.
+/// The members without the old processes of upgrades, which end by themselves and are never
+/// expected.
 fn instances(view: &ClusterView) -> impl Iterator<Item = &Member> + Clone {
     view.members.iter().filter(|member| !member.is_old_process())
 }
@@ -283,7 +288,8 @@ fn is_forgotten(vacancy: &Vacancy, view: &ClusterView) -> bool {
     instances(view).all(|member| member.id != vacancy.name)
 }
 
-/// The port tells the instances of one host apart.
+/// Whether a member publishes this address for the tier's name. The port must match, too, because
+/// it tells the instances of one host apart.
 fn publishes(member: &Member, address: SocketAddr) -> bool {
     member.addr.port() == address.port()
         && member.name_report().is_some_and(|report| report.addresses.contains(&address.ip()))
@@ -330,7 +336,9 @@ impl SeedEntry {
             }
     }
 
-    /// An answer that DNS gave before, and that is only kept because look-ups fail, is no evidence that the member should be there.
+    /// Whether the seeds have listed the address since it became due to be missing. An answer that
+    /// DNS gave before, and that is only kept because look-ups fail, is no evidence that the member
+    /// should be there.
     fn is_listed_since_due(&self) -> bool {
         match self.origin {
             SeedOrigin::Written => true,

@@ -30,14 +30,14 @@ pub const DOUBTED_AFTER: Duration = Duration::from_millis(500);
 /// A member is unresponsive when it has not answered so many queries, unless another one receives it.
 pub const UNANSWERED_MAX: u32 = 2;
 
-/// Its silence by then.
+/// How long a member has been silent when it becomes unresponsive.
 pub const UNRESPONSIVE_AFTER: Duration =
     DOUBTED_AFTER.saturating_add(HEARTBEAT_INTERVAL_IN_DOUBT.saturating_mul(UNANSWERED_MAX));
 
 /// A member is dead after this silence, unless others still receive its heartbeats.
 pub const DEAD_AFTER: Duration = Duration::from_secs(1);
 
-/// The same if there is no other member to query.
+/// A member is dead after this silence if there is no other member to query about it.
 pub const DEAD_ALONE_AFTER: Duration = Duration::from_millis(1250);
 
 /// A lost member is back when others have received it for this long. One that wakes from a stall reports the dead for [`DEAD_AFTER`], and
@@ -100,7 +100,7 @@ pub fn pace(members: usize) -> Duration {
     (gap.saturating_sub(GAP.0) * 2).min(PACE_MAX)
 }
 
-/// The same while clients may wait for news.
+/// How long datagrams may wait to be read while clients may be waiting for news.
 pub fn prompt_pace(members: usize) -> Duration {
     pace(members) / 10
 }

@@ -99,7 +99,8 @@ impl Vacancies {
     }
 }
 
-/// An instance that is killed while it is leaving was meant to end.
+/// Whether a member serves, so that its loss would be a crash. An instance that is killed while it
+/// is leaving was meant to end.
 const fn serves(member: &Member) -> bool {
     matches!(member.state, MemberState::Alive | MemberState::Indirect)
 }

@@ -48,15 +48,16 @@ pub fn is_old_process(name: &str) -> bool {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum MemberState {
-    /// It serves.
+    /// The member serves.
     Alive,
-    /// It serves, as others report, but its messages do not arrive here. Its counts are old and used as such.
+    /// The member serves, as others report, but its messages do not arrive here. Its counts are old
+    /// and used as such.
     Indirect,
-    /// It is shutting down. Its remaining connections are counted.
+    /// The member is shutting down. Its remaining connections are counted.
     Leaving,
-    /// It has sent its goodbye and is not counted.
+    /// The member has sent its goodbye and is not counted.
     Gone,
-    /// It is silent and not counted.
+    /// The member is silent and not counted.
     Lost,
 }
 
@@ -70,7 +71,7 @@ impl MemberState {
         self.into()
     }
 
-    /// Whether its connections are real load, as far as known.
+    /// Whether the member's connections are real load, as far as known.
     pub const fn counts(self) -> bool {
         matches!(self, Self::Alive | Self::Indirect | Self::Leaving)
     }
@@ -81,7 +82,7 @@ impl MemberState {
 pub struct HeldRecord {
     /// The record.
     pub record: PoolRecord,
-    /// When it was valid, on our clock.
+    /// When the record was valid, on our clock.
     pub taken_at: Instant,
     /// The last claim of ours that the member had received when it read this record or an earlier one; 0 if none.
     pub answered: u64,
@@ -90,29 +91,30 @@ pub struct HeldRecord {
 /// Another member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Member {
-    /// Its name.
+    /// The member's name.
     pub id: Arc<str>,
-    /// Its restart counter: only the newest one is kept.
+    /// The member's restart counter: only the newest one is kept.
     pub generation: u64,
     /// The address that messages are sent to.
     pub addr: SocketAddr,
-    /// Whether it counts.
+    /// Whether the member counts.
     pub state: MemberState,
     /// When this state began.
     pub since: Instant,
     /// Neither this member nor any that it receives gets a reply from it. It is about to be lost, or only its gossip arrives.
     pub is_unresponsive: bool,
-    /// Datagrams between it and this member are missing. Its state only shows that while it serves.
+    /// Datagrams between the member and this instance are missing. Its state only shows that while
+    /// it serves.
     pub is_indirect: bool,
-    /// It sends, but receives no member: it gets no orders, and answers no query.
+    /// The member sends, but receives no other: it gets no orders, and answers no query.
     pub is_deaf: bool,
-    /// Release of its binary; empty until received.
+    /// Release of the member's binary; empty until received.
     pub release: Arc<str>,
-    /// Commit of its build; empty while unknown.
+    /// Commit of the member's build; empty while unknown.
     pub commit: Arc<str>,
-    /// When it sent its last message, on our clock.
+    /// When the member sent its last message, on our clock.
     pub last_message_at: Option<Instant>,
-    /// Its records by pool name. Views share them until there are newer ones.
+    /// The member's records by pool name. Views share them until there are newer ones.
     pub pools: Arc<BTreeMap<Arc<str>, Arc<HeldRecord>>>,
     /// The endpoints to which it had connections when its records were last dropped.
     pub last_used: Arc<BTreeSet<EndpointId>>,
@@ -124,7 +126,7 @@ impl Member {
         self.state.counts() && !self.is_indirect && !self.is_unresponsive
     }
 
-    /// Whether it has connections to an endpoint, or had when it fell silent.
+    /// Whether the member has connections to an endpoint, or had when it fell silent.
     pub fn uses(&self, endpoint: EndpointId) -> bool {
         if self.pools.is_empty() {
             return self.state != MemberState::Gone && self.last_used.contains(&endpoint);
@@ -137,33 +139,36 @@ impl Member {
         self.pools.values().find_map(|held| held.record.access_control())
     }
 
-    /// Its jobs that close connections. `None`: its release reports none, or no record of it is known.
+    /// The member's jobs that close connections. `None`: its release reports none, or no record of
+    /// it is known.
     pub fn jobs(&self) -> Option<Vec<JobReport>> {
         self.pools.values().find_map(|held| held.record.jobs())
     }
 
-    /// What it publishes for the tier's name. `None`: it has no name server, or no record of it is known.
+    /// What the member publishes for the tier's name. `None`: it has no name server, or no record
+    /// of it is known.
     pub fn name_report(&self) -> Option<NameReport> {
         self.pools.values().find_map(|held| codec::name_report(&held.record.sections))
     }
 
-    /// Its connections to the endpoints of all pools.
+    /// The member's connections to the endpoints of all pools.
     pub fn connections(&self) -> u64 {
         self.pools.values().map(|held| held.record.facts.counts.total()).sum()
     }
 
-    /// Whether it is a process that was taken over.
+    /// Whether the member is a process that was taken over.
     pub fn is_old_process(&self) -> bool {
         is_old_process(&self.id)
     }
 
-    /// Whether it stops and closes its clients. An old process that was taken over does so slowly, and does not count.
+    /// Whether the member stops and closes its clients. An old process that was taken over does so
+    /// slowly, and does not count.
     pub fn is_shutting_down(&self) -> bool {
         self.state == MemberState::Leaving && !self.is_old_process()
     }
 
-    /// Whether it was unresponsive in an earlier view and has sent a message since. The report of a witness also ends the mark, but may be
-    /// older than the member's death.
+    /// Whether the member was unresponsive in an earlier view and has sent a message since. The
+    /// report of a witness also ends the mark, but may be older than the member's death.
     pub fn has_recovered_since(&self, old: &Self) -> bool {
         old.is_unresponsive && !self.is_unresponsive && self.last_message_at > old.last_message_at
     }
@@ -262,7 +267,8 @@ impl ClusterView {
             .collect()
     }
 
-    /// The other members' demand on one of a pool's budgets, which `of` selects, and when it was measured.
+    /// The demand of each other member on the pool's budget that `of` selects, and when it was
+    /// measured.
     pub fn demands(
         &self,
         pool: &str,

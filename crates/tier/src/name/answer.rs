@@ -24,28 +24,28 @@ const GAIN_RATIO_MAX: u32 = 8;
 /// A member as the decision sees it.
 #[derive(Clone, Debug)]
 pub struct NameMember {
-    /// Its name.
+    /// The member's name.
     pub id: Arc<str>,
-    /// Whether it is alive.
+    /// Whether the member is alive.
     pub state: MemberState,
-    /// Its clients.
+    /// The member's clients.
     pub connections: u64,
-    /// `None`: it has no `[name_server]`, or is dead.
+    /// What the member publishes for the name. `None`: it has no `[name_server]`, or is dead.
     pub report: Option<NameReport>,
-    /// Whether it takes clients.
+    /// Whether the member takes clients.
     pub fitness: Fitness,
 }
 
 /// What the evidence says about whether a member takes clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fitness {
-    /// It is ready by its records, which also have its load.
+    /// The member is ready by its records, which also have its load.
     Serves,
-    /// It sends no records, but its name server replies that it is ready.
+    /// The member sends no records, but its name server replies that it is ready.
     Replies,
     /// Nothing is known, or it has only just stopped being ready.
     Uncertain,
-    /// It stops, or has not been ready for a while.
+    /// The member stops, or has not been ready for a while.
     Unfit,
 }
 
@@ -53,23 +53,23 @@ pub enum Fitness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum Standing {
-    /// Nothing speaks against it.
+    /// Nothing speaks against the address.
     Ready,
-    /// Its member is clearly fuller than the others.
+    /// The member at this address is clearly fuller than the others.
     Fuller,
-    /// Its member has its share while the instances are levelled.
+    /// The member at this address has its share while the instances are levelled.
     Levelling,
-    /// The other members cannot connect to one of its ports.
+    /// One of the ports at this address cannot be reached by the other members.
     Unreachable,
-    /// Its member has no broker, or no room.
+    /// The member at this address has no broker, or no room.
     NotReady,
-    /// Its member stops.
+    /// The member at this address is stopping.
     Leaving,
     /// No messages of its member arrive. It is listed until there is evidence against it.
     Lost,
-    /// Its member answers for another name.
+    /// The member at this address answers for another name.
     OtherZone,
-    /// Its member publishes no addresses.
+    /// The member publishes no addresses.
     NoNameServer,
 }
 
@@ -95,13 +95,13 @@ pub struct NameEntry {
     pub connections: u64,
     /// See [`NameReport::arrivals`].
     pub arrivals: u32,
-    /// What speaks against it.
+    /// What speaks against the address.
     pub standing: Standing,
-    /// That of its member.
+    /// Whether the entry's member takes clients.
     pub fitness: Fitness,
     /// The ports that make it [`Standing::Unreachable`].
     pub closed_ports: Vec<u16>,
-    /// It is in the answer: nothing is known against it, or there is no better one.
+    /// The address is in the answer: nothing is known against it, or there is no better one.
     pub is_listed: bool,
 }
 
@@ -194,7 +194,8 @@ fn list(family: Vec<&mut NameEntry>, ttl: Duration) {
     for entry in &mut compared {
         entry.is_listed = Some(entry.standing) == best || is_doubtful;
     }
-    // The clients of a member that is left out could go to one of the others, which may be fuller still.
+    // Leave out fuller members only if all listed ones are ready and comparable. Otherwise their
+    // clients could go to a member of unknown load, which may be fuller still.
     if best != Some(Standing::Ready) || is_doubtful || !others.is_empty() {
         return;
     }

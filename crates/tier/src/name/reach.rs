@@ -15,9 +15,9 @@ const ENTRIES_MAX: usize = 32;
 /// The checks of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReachReport {
-    /// The ports that it has reached at some member, each with whether that was by IPv6.
+    /// The ports that the member has reached at some member, each with whether that was by IPv6.
     pub working: Vec<(bool, u16)>,
-    /// What it has not reached.
+    /// The sockets that the member has not reached.
     pub failed: Vec<SocketAddr>,
 }
 
@@ -57,7 +57,8 @@ impl ReachChecks {
     }
 }
 
-/// Whether the port of `socket` works somewhere, but there for none of the `others`. `own`: the checks of the socket's member.
+/// Whether `socket` counts as unreachable: some of the `others` fail to connect to it and none
+/// succeeds, although its port works at some member. `own`: the checks of the socket's member.
 pub(super) fn is_unreachable<'a>(
     socket: SocketAddr,
     own: &ReachReport,

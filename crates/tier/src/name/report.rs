@@ -18,28 +18,30 @@ pub const PORTS_MAX: usize = 8;
 /// Arrivals are reported as a count for this time, and older ones are forgotten.
 const ARRIVAL_WINDOW: Duration = Duration::from_secs(30);
 
-/// So many arrivals give their rate well enough. Where they take less than the window, a longer count would only hide a change.
+/// The number of arrivals that gives their rate well enough. Where they take less than the window,
+/// a longer count would only hide a change.
 const SAMPLE: f64 = 32.0;
 
 /// Resolvers send arrivals in bursts, so the rate is never taken from less time than this.
 const SAMPLE_SPAN_MIN: Duration = Duration::from_secs(5);
 
-/// Its fields are its format on the wire. It travels with every count, so it is small and seldom changes.
+/// What a member with `[name_server]` publishes. The fields are its format on the wire. The report
+/// travels with every count, so it is small and seldom changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameReport {
     /// See [`zone_tag`].
     pub zone: u32,
-    /// By which clients reach the member.
+    /// The addresses at which clients reach the member.
     pub addresses: Vec<IpAddr>,
-    /// Of its listeners, each with whether it is one of IPv6.
+    /// The ports of the member's listeners, with `true` for IPv6.
     pub ports: Vec<(bool, u16)>,
-    /// It has a broker, and room for more clients.
+    /// The member has a broker, and room for more clients.
     pub is_ready: bool,
-    /// It has its share of the clients while the instances are levelled.
+    /// The member has its share of the clients while the instances are levelled.
     pub is_levelling: bool,
     /// See [`Arrivals`].
     pub arrivals: u32,
-    /// Its checks of the other members.
+    /// The member's checks of the other members.
     pub reach: ReachReport,
 }
 
@@ -66,11 +68,11 @@ impl NameReport {
 pub enum Readiness {
     /// See [`NameReport::is_ready`].
     Ready,
-    /// It has no broker, or no room.
+    /// The member has no broker, or no room.
     NotReady,
-    /// It stops.
+    /// The member is stopping.
     Leaving,
-    /// It has given no account lately.
+    /// The member has given no account lately.
     Unknown,
 }
 
@@ -116,7 +118,10 @@ impl Arrivals {
         let in_window = self.count_since(total, ARRIVAL_WINDOW, now);
         let span = ARRIVAL_WINDOW.mul_f64(SAMPLE / (in_window as f64).max(SAMPLE));
         let count = self.count_since(total, span.max(SAMPLE_SPAN_MIN), now);
-        // The arrivals have ended, or come in bursts. Nothing tells how many the next TTL brings, and with none, no member is left out.
+        // A recent rate far below that of the window means that the arrivals have ended, or come in
+        // bursts. Neither predicts the arrivals of the next TTL, so report 0. A member is only left
+        // out of the answer for its load while others gain clients, so a wrong guess cannot steer
+        // clients.
         let count = if count < in_window / 4 { 0 } else { count.max(in_window) };
         count.checked_ilog2().map_or(0, |power| 1 << power.min(31))
     }

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Between two queries to one member.
+/// The time between two queries to one member.
 pub const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a query waits. The first one begins when a member is unresponsive, so a dead one leaves the answer within 1.5 s.
@@ -33,24 +33,25 @@ const MEETING_TIME: Duration = Duration::from_millis(200);
 /// A member as the cluster shows it now.
 #[derive(Clone, Debug)]
 pub struct SeenMember {
-    /// Its name.
+    /// The member's name.
     pub id: Arc<str>,
-    /// Whether it is alive.
+    /// Whether the member is alive.
     pub state: MemberState,
     /// See [`Member::is_unresponsive`].
     pub is_unresponsive: bool,
-    /// Where it receives the messages of members. `None`: it is this instance.
+    /// Where the member receives the messages of members. `None`: it is this instance.
     pub cluster_address: Option<IpAddr>,
-    /// `None`: it is lost, its process is new, or it does not receive this instance and so sends it only heartbeats.
+    /// The member's records. `None`: it is lost, its process is new, or it does not receive this
+    /// instance and so sends it only heartbeats.
     pub record: Option<SeenRecord>,
 }
 
 /// What the name needs of a member's records.
 #[derive(Clone, Debug)]
 pub struct SeenRecord {
-    /// Its clients.
+    /// The number of the member's clients.
     pub connections: u64,
-    /// `None`: it has no `[name_server]`.
+    /// What the member publishes for the name. `None`: it has no `[name_server]`.
     pub report: Option<NameReport>,
 }
 
@@ -79,7 +80,7 @@ impl SeenMember {
 pub struct StateQuery {
     /// The member's name.
     pub member: Arc<str>,
-    /// A reply from any of them counts.
+    /// The member's addresses. A reply from any of them counts.
     pub addresses: Vec<IpAddr>,
     began: Instant,
 }
@@ -99,13 +100,13 @@ pub struct InheritedMember {
 /// What is known about whether a member lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Contact {
-    /// Its records arrive.
+    /// The member's records arrive.
     Records,
-    /// They do not, and no query has gone unanswered since its last message.
+    /// The member's records do not arrive, but no query has gone unanswered since its last message.
     Queried,
-    /// It has answered no query since this time.
+    /// The member has answered no query since this time.
     Silent(Instant),
-    /// It is lost and silent, and this instance had a working network meanwhile.
+    /// The member is lost and silent, and this instance had a working network meanwhile.
     Dead,
 }
 
@@ -113,15 +114,15 @@ enum Contact {
 struct KnownMember {
     state: MemberState,
     cluster_address: Option<IpAddr>,
-    /// From its last records.
+    /// The member's clients, by its last records.
     connections: u64,
     report: Option<NameReport>,
     readiness: Readiness,
     contact: Contact,
-    /// Its last message or reply.
+    /// When the member's last message or reply arrived.
     received_at: Instant,
     queried_at: Option<Instant>,
-    /// Since when it is not ready while another member is.
+    /// Since when the member is not ready while another member is.
     lagging_since: Option<Instant>,
 }
 
@@ -285,7 +286,9 @@ impl Roster {
         }
     }
 
-    /// An instance that has lost its own network finds all others silent. It would list only the one address that does not work.
+    /// Declares lost and silent members dead, but only if this instance's own network has worked
+    /// meanwhile. An instance without a network finds all others silent, and would list only the
+    /// one address that does not work.
     fn judge_silent(&mut self, probed_at: Option<Instant>, now: Instant) {
         let received = self.members.values().filter(|known| known.contact == Contact::Records);
         let has_majority = 2 * received.count() > self.members.len();
@@ -365,7 +368,8 @@ impl Roster {
         members
     }
 
-    /// The other members, for the process that takes over. `None`: they are not known here.
+    /// The known members beside this one, for the process that takes over. `None`: they are not
+    /// known here.
     pub fn export(&self, now: Instant) -> Option<Vec<InheritedMember>> {
         let others = self.members.iter().filter(|(_, known)| {
             known.cluster_address.is_some() && known.readiness != Readiness::Leaving

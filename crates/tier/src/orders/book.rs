@@ -66,7 +66,8 @@ impl OrdersView {
     }
 }
 
-/// See the module. Clones share the table.
+/// The orders of this instance: one table, written by its operators and by the other members.
+/// Clones share the table.
 #[derive(Clone, Debug)]
 pub struct OrderBook(Arc<Mutex<Book>>);
 

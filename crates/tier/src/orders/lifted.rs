@@ -36,7 +36,7 @@ impl LiftedOrders {
         self.0.is_empty()
     }
 
-    /// Adds those of another file.
+    /// Adds the lifted orders of another file.
     pub fn extend(&mut self, other: &Self) {
         let all = Arc::make_mut(&mut self.0);
         all.extend(other.0.iter());

@@ -26,7 +26,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 /// How long revoked and expired orders are remembered, milliseconds.
 pub const RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 
-/// The same for automatic bans, which all expire.
+/// How long automatic bans are remembered after their end, milliseconds. They all expire.
 const AUTO_BAN_RETENTION_MS: u64 = 3_600_000;
 
 /// Maximum number of active orders, for each kind of order on endpoints. More are refused.
@@ -201,7 +201,7 @@ pub struct Order {
     pub kind: u16,
     /// What the order applies to, in the format of its kind.
     pub subject: String,
-    /// Its content.
+    /// The order's content.
     pub word: OrderContent,
 }
 
@@ -269,7 +269,7 @@ pub struct EndpointOrder {
     pub pool: String,
     /// The endpoint.
     pub endpoint: EndpointId,
-    /// Its content.
+    /// The order's content.
     pub word: OrderContent,
 }
 
@@ -280,7 +280,7 @@ pub struct Ban {
     pub network: Network,
     /// Set by a member, not by an operator.
     pub is_automatic: bool,
-    /// Its content.
+    /// The content of the order that set the ban.
     pub word: OrderContent,
 }
 
@@ -310,12 +310,12 @@ pub enum OrderSubject {
         pool: String,
         /// Where the broker is now.
         endpoint: EndpointId,
-        /// Its name.
+        /// The broker's name.
         name: named::NameTag,
     },
     /// Clients to refuse.
     Ban {
-        /// Their addresses.
+        /// The addresses of the clients.
         network: Network,
         /// Set by a member, not by an operator.
         is_automatic: bool,
@@ -343,11 +343,11 @@ impl OrderSubject {
 /// A new order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrderEntry {
-    /// What it is about.
+    /// What the order is about.
     pub subject: OrderSubject,
     /// Given (`true`) or revoked (`false`).
     pub on: bool,
-    /// How long it lasts. `None`: until it is revoked.
+    /// How long the order lasts. `None`: until it is revoked.
     pub lasts: Option<Duration>,
     /// For display.
     pub reason: String,

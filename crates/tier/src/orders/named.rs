@@ -21,7 +21,7 @@ use std::time::Duration;
 pub struct NameTag(pub(super) u32);
 
 impl NameTag {
-    /// Of the broker at `endpoint`, if it had this name.
+    /// The tag that the broker at `endpoint` would have with this name.
     pub fn new(name: &str, endpoint: EndpointId) -> Self {
         BrokerName::new(name, endpoint.addr().port()).into()
     }

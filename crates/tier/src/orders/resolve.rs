@@ -18,7 +18,7 @@ pub struct OrderRequest<'a> {
     pub action: EndpointOverride,
     /// Given (`true`) or revoked (`false`).
     pub on: bool,
-    /// How long it lasts. `None`: until it is revoked.
+    /// How long the order lasts. `None`: until it is revoked.
     pub lasts: Option<Duration>,
     /// For display; may be empty.
     pub reason: &'a str,
@@ -41,7 +41,7 @@ pub struct KnownEndpoint {
     pub name: String,
     /// An operator's order of the same kind is active for it.
     pub ordered: bool,
-    /// It takes new connections.
+    /// The endpoint takes new connections.
     pub usable: bool,
     /// The endpoint's connections in this pool, over the tier.
     pub connections: u64,
@@ -58,7 +58,7 @@ pub struct Decision {
     pub is_unused: bool,
     /// The pools where the order now applies, or was revoked.
     pub pools: Vec<String>,
-    /// Those of them in which no endpoint takes new connections afterwards.
+    /// The affected pools in which no endpoint takes new connections afterwards.
     pub without_endpoint: Vec<String>,
     /// The end of the order that this one, which has no end, replaces: Unix milliseconds.
     pub no_longer_ends: Option<u64>,
@@ -80,7 +80,7 @@ pub enum OrderRefusal {
     /// No such pool.
     #[error("there is no pool {pool}")]
     UnknownPool {
-        /// As it was written.
+        /// The pool's name, as the operator wrote it.
         pool: String,
         /// The existing pools.
         pools: Vec<String>,
@@ -88,7 +88,7 @@ pub enum OrderRefusal {
     /// No pool knows the endpoint, or not the given pool.
     #[error("{} no broker {endpoint}", holder(pool.as_deref()))]
     UnknownEndpoint {
-        /// As it was written.
+        /// The endpoint, as the operator wrote it.
         endpoint: String,
         /// The given pool.
         pool: Option<String>,
@@ -98,7 +98,7 @@ pub enum OrderRefusal {
     /// Several endpoints match.
     #[error("{endpoint} can be any of {} brokers; write ADDRESS:PORT", endpoints.len())]
     Ambiguous {
-        /// As it was written.
+        /// The endpoint, as the operator wrote it.
         endpoint: String,
         /// The endpoints that match.
         endpoints: Vec<EndpointId>,
@@ -106,7 +106,7 @@ pub enum OrderRefusal {
     /// The reason is too long. It is not cut, because part of a sentence may mean the opposite.
     #[error("the reason has {0} bytes; the maximum is {REASON_BYTES_MAX}")]
     LongReason(usize),
-    /// There is nothing to revoke.
+    /// The order that is to be revoked is not active.
     #[error("{endpoint} {} by an operator in {}", action.absence_text(), pools.join(", "))]
     NotOrdered {
         /// The order.

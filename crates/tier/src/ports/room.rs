@@ -6,7 +6,7 @@
 /// The ports of one instance towards one broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PortUsage {
-    /// Its connections there.
+    /// The instance's connections to the broker.
     pub used: u32,
     /// The ports of all its source addresses.
     pub all: u32,

@@ -12,7 +12,7 @@ const SLOW_ANSWERS_MIN: u64 = 3;
 
 /// A broker on all members that know it.
 pub(super) struct TierBroker<'f> {
-    /// Its address, after its name if no other broker has that.
+    /// The broker's address, after its name if no other broker has that.
     pub(super) label: String,
     pub(super) views: Vec<(&'f str, &'f BrokerCondition)>,
 }
@@ -25,14 +25,15 @@ pub(super) struct BrokerFault<'b> {
     pub(super) for_s: Option<u64>,
 }
 
-/// How its clients fail, or else its probes.
+/// How the broker's clients fail, or else its probes.
 fn failure_of(view: &BrokerCondition) -> Option<FailureKind> {
     let of_clients = view.failing.as_ref().filter(|_| view.state != Some(EndpointState::Down));
     of_clients.map(|failures| failures.kind).or(view.failure)
 }
 
-/// Whether it turns new clients away and serves those that it has. At their limit of connections, brokers close without reading.
-/// One that reads the CONNECT first may have a broken login instead.
+/// Whether the broker turns new clients away and serves those that it has. At their limit of
+/// connections, brokers close without reading. One that reads the CONNECT first may have a broken
+/// login instead.
 fn is_at_limit(view: &BrokerCondition) -> bool {
     match failure_of(view).or_else(|| Some(recent_refusal(view)?.kind)) {
         Some(FailureKind::Full | FailureKind::RateExceeded) => true,
@@ -140,7 +141,7 @@ impl<'b> TierBroker<'b> {
         self.fault(|view| (view.failure == Some(FailureKind::ApiClosed)).then(|| view.why.clone()))
     }
 
-    /// Why it fails the probes or the present clients of one member.
+    /// Why the broker fails the probes or the present clients of one member.
     fn failure_reason(&self, view: &BrokerCondition) -> Option<String> {
         match (view.state?, &view.failing) {
             (EndpointState::Down | EndpointState::Full, _) => Some(view.why.clone()),
@@ -152,7 +153,8 @@ impl<'b> TierBroker<'b> {
         }
     }
 
-    /// Most of its recent answers were slow, it answers clients with a reduced share, or it has just stopped answering.
+    /// The broker's fault if it is slow: most of its recent answers were slow, it answers clients
+    /// with a reduced share, or it has just stopped answering.
     pub(super) fn slow(&'b self) -> Option<BrokerFault<'b>> {
         let answers = |ms_min| {
             let views = self.views.iter().filter(|(_, view)| view.connack_ms >= ms_min);

@@ -20,7 +20,8 @@ use tidegate_wire::mqtt::code_description;
 /// A new pool has this long to find and probe its brokers.
 const STARTING_S: u64 = 10;
 
-/// So many different clients that were served before, and are refused with none accepted in between, are no wrong password.
+/// The number of different clients, served before and now refused with none accepted in between,
+/// that wrong passwords no longer explain.
 const REFUSED_CLIENTS_MIN: usize = 5;
 
 /// No client must have been accepted for this long, because among many, five can have wrong passwords in a row.
@@ -160,7 +161,8 @@ impl<'f> TierPool<'f> {
         ]
     }
 
-    /// The fallback serves the denied clients, so no other problem shows why they do not return.
+    /// The problem of brokers that are back, but deny the clients sent to test them. The fallback
+    /// serves those clients, so no other problem shows why they do not return.
     fn trial_denied(&self) -> Option<Problem> {
         let denying = self.views.iter().filter(|(_, pool)| pool.denies_trial);
         let members: Vec<_> = denying.map(|(member, _)| *member).collect();
@@ -188,7 +190,8 @@ impl<'f> TierPool<'f> {
         )
     }
 
-    /// While a member still has the broker, another problem names it.
+    /// The problem of brokers that have lost their clients and left DNS. A broker that a member
+    /// still has is left out, because another problem names it.
     fn gone(&self) -> Option<Problem> {
         let all =
             self.views.iter().flat_map(|(member, pool)| pool.gone.iter().map(|one| (*member, one)));
@@ -233,7 +236,8 @@ impl<'f> TierPool<'f> {
         }
     }
 
-    /// A drained broker may be stopped at any time.
+    /// The brokers that are not drained. A drained one may be stopped at any time, which is no
+    /// problem.
     fn in_use(&self) -> impl Iterator<Item = &TierBroker<'f>> {
         self.brokers.iter().filter(|broker| !broker.views.iter().any(|(_, view)| view.is_drained))
     }
@@ -460,7 +464,7 @@ impl<'f> TierPool<'f> {
     }
 }
 
-/// Whether its probes let it have clients.
+/// Whether a broker's probes let it have clients.
 fn is_open(view: &BrokerCondition) -> bool {
     use EndpointState::{Degraded, HalfOpen, Unproven, Up};
     matches!(view.state, Some(Up | Degraded | HalfOpen | Unproven))

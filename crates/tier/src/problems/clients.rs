@@ -110,7 +110,7 @@ fn refusals(members: &[&MemberFacts], causes: &[Problem]) -> Vec<Problem> {
 
 /// The clients that are not refused.
 struct TierService {
-    /// Those that a broker has accepted recently.
+    /// The clients that a broker has accepted recently.
     accepted: u64,
     connected: u64,
     has_ever_accepted: bool,

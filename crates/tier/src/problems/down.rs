@@ -12,11 +12,11 @@ const AS_EMQX_DOES: &str = "as EMQX does for over two minutes after a host has d
 /// The condition of the other brokers.
 #[derive(Clone, Copy)]
 pub(super) struct RestOfPool {
-    /// They accept clients.
+    /// The other brokers accept clients.
     pub(super) serves: bool,
-    /// They accept no client, and no other problem says so.
+    /// The other brokers accept no client, and no other problem says so.
     pub(super) may_wait: bool,
-    /// They do not form one cluster.
+    /// The brokers do not form one cluster.
     pub(super) is_split: bool,
 }
 

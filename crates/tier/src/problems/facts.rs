@@ -19,17 +19,17 @@ pub const NAMES_MAX: usize = 50;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberFacts {
-    /// The name of its instance.
+    /// The name of the member's instance.
     pub name: String,
-    /// It shuts down, or a new process has taken over.
+    /// The member shuts down, or a new process has taken over.
     pub is_ending: bool,
-    /// Its pools.
+    /// The member's pools.
     pub pools: Vec<PoolCondition>,
-    /// Its limits and its configuration.
+    /// The member's limits and its configuration.
     pub instance: InstanceCondition,
-    /// What it sees of the other members.
+    /// What the member sees of the other members.
     pub tier: TierCondition,
-    /// What happened to its clients recently.
+    /// What happened to the member's clients recently.
     pub clients: ClientCondition,
     /// Problems that need no comparison with other facts.
     pub stated: Vec<Problem>,
@@ -39,21 +39,21 @@ pub struct MemberFacts {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PoolCondition {
-    /// Its name.
+    /// The pool's name.
     pub name: String,
     /// For how long no broker has served.
     pub outage_s: Option<u64>,
     /// The pool that serves its clients now.
     pub fallback: Option<String>,
-    /// Its brokers are back, and have denied the clients that were to test them.
+    /// The pool's brokers are back, and have denied the clients that were to test them.
     pub denies_trial: bool,
     /// Why no client has got through for a long time, if ever.
     pub blocked: Option<ClientFailures>,
-    /// Where its brokers come from, and why that fails.
+    /// Where the pool's brokers come from, and why that fails.
     pub discovery_error: Option<(String, String)>,
     /// Why `empty_vanished_after` does not empty the brokers that have left DNS.
     pub vanished_obstacle: Option<String>,
-    /// Most of its logins keep failing after a wait.
+    /// Most of the pool's logins keep failing after a wait.
     pub failing_logins: Option<FailingLogins>,
     /// Clients that wait for `admission`.
     pub waiting: u64,
@@ -63,13 +63,13 @@ pub struct PoolCondition {
     pub proof: SettingsProof,
     /// Recent connections that got none of its brokers.
     pub unserved: u64,
-    /// Its brokers do not form one cluster.
+    /// The pool's brokers do not form one cluster.
     pub split: Option<RoutingFinding>,
-    /// Its brokers do not allow the routing probe.
+    /// The pool's brokers do not allow the routing probe.
     pub routing_obstacle: Option<RoutingFinding>,
     /// The brokers that have lost their clients and left DNS, and how many seconds ago.
     pub gone: Vec<(String, u64)>,
-    /// Its brokers.
+    /// The pool's brokers.
     pub brokers: Vec<BrokerCondition>,
 }
 
@@ -78,11 +78,11 @@ pub struct PoolCondition {
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own in the JSON")]
 pub struct BrokerCondition {
-    /// Its address.
+    /// The broker's address.
     pub address: String,
     /// The DNS name that resolved to it, or empty.
     pub name: String,
-    /// Its state.
+    /// The broker's state.
     pub state: Option<EndpointState>,
     /// The reason for the state, without times.
     pub why: String,
@@ -94,31 +94,32 @@ pub struct BrokerCondition {
     pub for_s: u64,
     /// Higher for a backup.
     pub priority: u16,
-    /// The member knows it only from the counts of others, whose DNS answers may be newer.
+    /// The member knows the broker only from the counts of others, whose DNS answers may be newer.
     pub is_elsewhere: bool,
-    /// An operator drains it.
+    /// An operator drains the broker.
     pub is_drained: bool,
-    /// It is at `max_connections`.
+    /// The broker is at `max_connections`.
     pub is_full: bool,
-    /// It leaves its clients unanswered at present, and accepts no probe's login.
+    /// The broker leaves its clients unanswered at present, and accepts no probe's login.
     pub is_silent: bool,
-    /// Its logins keep failing, while the other brokers accept clients.
+    /// The broker's logins keep failing, while the other brokers accept clients.
     pub fails_logins: bool,
-    /// Its connections over the tier.
+    /// The broker's connections over the tier.
     pub connections: u64,
     /// The last clients have all failed on it.
     pub failing: Option<ClientFailures>,
-    /// How it refused the recent `failures`, if it is at a limit. Others may have got in between.
+    /// How the broker refused the recent `failures`, if it is at a limit. Others may have got in
+    /// between.
     pub refusal_at_limit: Option<ClientFailures>,
-    /// Milliseconds since it last answered a client, if only with a refusal.
+    /// Milliseconds since the broker last answered a client, if only with a refusal.
     pub answered_ago_ms: Option<u64>,
-    /// Clients that it answered recently.
+    /// Clients that the broker answered recently.
     pub answers: u64,
-    /// Their median time to a CONNACK.
+    /// The median time to a CONNACK of the broker's recent answers.
     pub connack_ms: u64,
     /// Recent attempts that failed.
     pub failures: u64,
-    /// The clients that it refused recently, each once, the latest first.
+    /// The clients that the broker refused recently, each once, the latest first.
     pub refused: Vec<RefusedLogin>,
 }
 
@@ -128,7 +129,7 @@ pub struct BrokerCondition {
 pub struct ClientFailures {
     /// How the last one failed.
     pub last: String,
-    /// The same as a type.
+    /// The kind of the last failure.
     pub kind: FailureKind,
     /// The likely cause if all brokers fail like this.
     pub hint: String,
@@ -140,11 +141,11 @@ pub struct ClientFailures {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RefusedLogin {
-    /// Its client id, or its address if it has none.
+    /// The client id, or the client's address if it has none.
     pub client: String,
     /// The code of the CONNACK.
     pub code: u8,
-    /// Milliseconds since then.
+    /// Milliseconds since the refusal.
     pub ago_ms: u64,
     /// Milliseconds since the first of its refusals in a row.
     pub first_ago_ms: u64,
@@ -163,27 +164,27 @@ const fn is_assumed_served() -> bool {
 pub struct InstanceCondition {
     /// Open connections.
     pub connections: u64,
-    /// Their limit.
+    /// The limit of open connections.
     pub connections_max: u64,
-    /// It is at `limits.memory`.
+    /// The instance is at `limits.memory`.
     pub is_memory_short: bool,
     /// Recent connections that got no broker, because the host could open no connection to one.
     pub local_failures: u64,
-    /// For how long its file has differed from the configuration in force.
+    /// For how long the instance's file has differed from the configuration in force.
     pub file_differs_s: Option<u64>,
-    /// Seconds since it started or reloaded.
+    /// Seconds since the instance started or reloaded.
     pub configured_s: u64,
 }
 
-/// The other members, as one sees them. Old processes are left out: they end by themselves.
+/// How one member sees the others. Old processes are left out: they end by themselves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TierCondition {
     /// For how long no other member has answered, although its seeds name some.
     pub alone_s: Option<u64>,
-    /// It receives at least one other instance.
+    /// The member receives at least one other instance.
     pub has_peers: bool,
-    /// Another instance has its name.
+    /// Another instance has this member's name.
     pub is_name_taken: bool,
     /// Silent members that are still wanted, and for how many seconds.
     pub lost: Vec<(String, u64)>,
@@ -218,7 +219,7 @@ pub struct MissingSeed {
     pub address: String,
     /// The member that was there last.
     pub name: Option<String>,
-    /// Seconds since then, or since the seed is known.
+    /// Seconds since a member was last there, or since the seed is known.
     pub for_s: u64,
 }
 
@@ -250,15 +251,15 @@ pub struct ClientCondition {
 pub struct RefusalCount {
     /// The close reason.
     pub reason: String,
-    /// The same in a few words.
+    /// The close reason in a few words.
     pub summary: String,
     /// What to do about it.
     pub remedy: String,
-    /// Who can change it.
+    /// Who can change the cause of the refusals.
     pub origin: RefusalOrigin,
     /// Connections.
     pub count: u64,
-    /// Some of their addresses, the most frequent first.
+    /// Some of the refused clients' addresses, the most frequent first.
     pub addresses: Vec<String>,
     /// Some of the clients among them that were served before.
     pub served_before: Vec<String>,

@@ -23,7 +23,7 @@ struct Identity {
 pub struct ProblemOnsets {
     /// When each was last found, with any severity.
     found_at: BTreeMap<Identity, Instant>,
-    /// Those that were errors at the last review.
+    /// The problems that were errors at the last review.
     errors: Vec<Identity>,
 }
 

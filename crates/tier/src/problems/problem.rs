@@ -14,7 +14,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    /// Both.
+    /// All severities.
     pub const ALL: [Self; 2] = [Self::Error, Self::Warn];
 
     /// An error if the condition holds.
@@ -162,7 +162,7 @@ impl ProblemCause {
     /// All causes, the most harmful first.
     pub const ALL: &[Self] = Self::VARIANTS;
 
-    /// What it means, for the manual.
+    /// What the cause means, for the manual.
     pub fn sentence(self) -> &'static str {
         self.get_documentation().unwrap_or_default()
     }
@@ -189,11 +189,11 @@ pub struct Problem {
     pub advice: String,
     /// The members that have found it.
     pub seen_by: Vec<String>,
-    /// The pool, if it concerns one.
+    /// The pool, if the problem concerns one.
     pub pool: Option<String>,
     /// The broker, or the first of several.
     pub broker: Option<String>,
-    /// Seconds since it began, if known.
+    /// Seconds since the problem began, if known.
     pub for_s: Option<u64>,
     /// The brokers, instances or files that it is about. One more makes it a new problem for the log, so clients are never among them.
     #[serde(skip)]

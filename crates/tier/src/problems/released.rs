@@ -15,7 +15,7 @@ const DROPPED: [&str; 8] = [
     " is alone: ",
     " arrive only through others",
     " does not count here: ",
-    // With one refused device and no other clients, too.
+    // That release also reports this for one refused device and no other clients.
     "most clients are refused: the address is ",
 ];
 

@@ -27,7 +27,7 @@ pub struct RoutingFinding {
     pub broker: Option<String>,
     /// Clients miss messages.
     pub is_harmful: bool,
-    /// Seconds since it began, if known.
+    /// Seconds since the finding began, if known.
     pub for_s: Option<u64>,
 }
 

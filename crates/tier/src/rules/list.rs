@@ -28,7 +28,8 @@ type Conditions = ([Vec<String>; 4], Vec<Network>);
 struct RuleGroup {
     /// The first one without a share.
     whole: Option<usize>,
-    /// Those with a share, and where it ends. Each begins where the one before ends.
+    /// The rules with a share, each with the end of its share. Each share begins where the one
+    /// before ends.
     shares: Vec<(usize, f64)>,
 }
 

@@ -42,7 +42,7 @@ pub struct Rule {
 /// A part of all clients, in percent of the scale on which each client has a position.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RuleShare {
-    /// Where it begins: after the shares of earlier rules with the same other conditions.
+    /// Where the share begins: after the shares of earlier rules with the same other conditions.
     pub from: f64,
     /// `percent`: its length, 0 to 100.
     pub percent: f64,
@@ -55,11 +55,11 @@ pub struct ClientFacts<'a> {
     pub client_id: Option<&'a str>,
     /// From the CONNECT.
     pub username: Option<&'a str>,
-    /// From its certificate.
+    /// The common name of the client's certificate.
     pub cn: Option<&'a str>,
     /// From TLS.
     pub sni: Option<&'a str>,
-    /// Its address.
+    /// The client's address.
     pub address: SocketAddr,
     /// The protocol is MQTT, so a client without a client id has no session to resume.
     pub is_mqtt: bool,
@@ -153,7 +153,8 @@ impl RuleShare {
 }
 
 impl Rule {
-    /// The same text without the size of the share, so that a metric keeps its label when the share grows.
+    /// The rule's text without the size of the share, so that a metric keeps its label when the
+    /// share grows.
     pub fn label(&self) -> String {
         let name = self.to_string();
         match (self.share, name.split_once("percent=")) {

@@ -81,9 +81,9 @@ impl BufferBound {
 /// One read that a direction has forwarded.
 #[derive(Clone, Copy, Debug)]
 pub struct ForwardedRead {
-    /// Its length.
+    /// The number of bytes read.
     pub bytes: usize,
-    /// It has filled the buffer, so the sender probably has more.
+    /// The read has filled the buffer, so the sender probably has more.
     pub is_full: bool,
     /// The time, by any clock that counts seconds.
     pub second: u32,

@@ -31,8 +31,9 @@ const TURNS_MAX: usize = 256;
 /// The resolution of the queue. Its 32 bits last for 17 years.
 const SLOT: Duration = Duration::from_millis(125);
 
-/// A wait may be longer by one such part, as in the kernel. Sockets then share wake-ups, and most devices that ping once in
-/// `tcp_keepalive` get no probe just before their ping.
+/// A wait may be rounded up by its length divided by this, as in the kernel. Sockets then share
+/// wake-ups, and most devices that ping once in `tcp_keepalive` get no probe just before their
+/// ping.
 const ROUNDING_PARTS: u32 = 16;
 
 /// Whether the connection at this index of its worker takes turns.

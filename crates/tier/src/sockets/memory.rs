@@ -6,17 +6,20 @@
 
 use std::cmp::Reverse;
 
-/// Memory is tight once the buffers have taken one such part of what is still free. Most has to be left, because each further receiver can
-/// take the kernel's initial 128 KiB before its first read.
+/// Memory is tight once the buffers exceed the free memory divided by this. Most has to be left,
+/// because each further receiver can take the kernel's initial 128 KiB before its first read.
 const TIGHT_PARTS: u64 = 4;
 
-/// It stays tight down to this part, because buffers that return to their usual size grow about tenfold.
+/// Memory stays tight while the buffers exceed the free memory divided by this, because buffers
+/// that return to their usual size grow about tenfold.
 const STILL_TIGHT_PARTS: u64 = 32;
 
-/// Buffers may exceed `limits.memory` by one such part. An instance that refuses new clients is at the limit, and must still carry messages.
+/// Buffers may exceed `limits.memory` by the limit divided by this. An instance that refuses new
+/// clients is at the limit, and must still carry messages.
 const MARGIN_PARTS: u64 = 16;
 
-/// Memory is read again when one such part of the free memory has been forwarded. Up to four times as much waits unread behind it.
+/// Memory is read again when the free memory divided by this has been forwarded. Up to four times
+/// as much waits unread behind it.
 const READING_PARTS: u64 = 32;
 
 /// The kernel charges for buffers in pages. An idle connection holds one at most, while a ping is under way.
@@ -27,7 +30,7 @@ pub const PAGE_BYTES: u64 = 4096;
 pub struct MemoryUse {
     /// All that counts towards `max`.
     pub used: u64,
-    /// The part of that which is data on its way, in the process and in the kernel.
+    /// The part of `used` that is data on its way, in the process and in the kernel.
     pub buffers: u64,
     /// `limits.memory`.
     pub max: u64,
@@ -52,7 +55,8 @@ impl MemoryUse {
         self.free() / READING_PARTS
     }
 
-    /// At the limit, buffers still have their margin.
+    /// The bytes that are left. They never fall below the margin, which buffers have even at the
+    /// limit.
     fn free(self) -> u64 {
         self.max.saturating_sub(self.used).max(self.max / MARGIN_PARTS)
     }
@@ -67,9 +71,9 @@ impl MemoryUse {
 pub struct BufferHolder<C> {
     /// The caller's name for it.
     pub connection: C,
-    /// What closing it would free.
+    /// What closing the connection would free.
     pub bytes: u64,
-    /// It has a quick receiver, so its buffers are at work.
+    /// The connection has a quick receiver, so its buffers are at work.
     pub is_quick: bool,
 }
 

@@ -17,9 +17,9 @@ const SLICE: Duration = Duration::from_micros(500);
 pub enum Step {
     /// Poll a connection or task.
     Poll {
-        /// Its key in the event loop.
+        /// The key of the connection or task in the event loop.
         key: u32,
-        /// When it was ready.
+        /// When the connection or task became ready.
         since: Instant,
     },
     /// Answer the next hello.
@@ -71,7 +71,8 @@ impl Agenda {
             self.overdrawn = Duration::ZERO;
         }
         if self.steps.is_empty() {
-            // No poll wants this time.
+            // No poll is waiting, so the time of this turn counts as given to the polls, and does
+            // not delay the next signature.
             self.owed_to_polls = self.owed_to_polls.saturating_sub(self.time_left);
         }
         let is_idle = self.steps.is_empty() && !has_more_events;

@@ -24,17 +24,18 @@ pub enum FilterKey {
     Id(WillKey),
     /// A will's topic. Only a CONNECT that has found no hold by its id waits for the query, so it has two.
     Topic(WillKey),
-    /// The first bit of a topic, which is all that 8d595452 sets. For queries that no client waits for.
+    /// The first bit of a topic, which is all that builds of commit 8d595452 set. For queries that
+    /// no client waits for.
     TopicOfAnyRelease(WillKey),
 }
 
 impl FilterKey {
-    /// Those that there are of the two.
+    /// The keys for a client id and a topic, as far as they are given.
     pub fn of(id: Option<WillKey>, topic: Option<WillKey>) -> impl Iterator<Item = Self> {
         id.map(Self::Id).into_iter().chain(topic.map(Self::Topic))
     }
 
-    /// Its bits in a filter of this size. They are a contract between releases.
+    /// The key's bits in a filter of this size. They are a contract between releases.
     fn bits(self, bytes: usize) -> impl Iterator<Item = usize> {
         let (key, count) = match self {
             Self::Id(key) => (key.0.get(), 5),
@@ -61,7 +62,8 @@ impl KeyFilter {
         self.0.as_deref()
     }
 
-    /// Whether it is too large to be sent with every change of a count. See [`crate::members::own_record::PoolReport::of_holds`].
+    /// Whether the filter is too large to be sent with every change of a count. See
+    /// [`crate::members::own_record::PoolReport::of_holds`].
     pub fn is_large(&self) -> bool {
         self.as_bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX)
     }
@@ -82,7 +84,7 @@ pub struct KeyFilterBuilder {
     /// The bitmap at its largest size, and the number of keys for each of its bits.
     bitmap: Vec<u8>,
     counts: Vec<u32>,
-    /// With `set_bits` at that time.
+    /// The filter that was built last, with `set_bits` at that time.
     built: Option<(KeyFilter, usize)>,
 }
 

@@ -18,7 +18,7 @@ pub struct WillHolder {
     pub addr: SocketAddr,
     /// Whether a reply can be expected now. If not, no client waits for it.
     pub is_responsive: bool,
-    /// What it has published.
+    /// What the holder has published.
     pub filter: HolderFilter,
     id: Arc<str>,
     /// Since when the view does not have it.
@@ -88,7 +88,8 @@ impl WillHolder {
                 });
                 keys.id.map(FilterKey::Id).into_iter().chain(topic).any(|key| filter.may_have(key))
             }
-            // All that it can do is to send a DISCONNECT.
+            // An earlier release can only end a hold with a DISCONNECT, which would cancel the will
+            // of a client that no broker has accepted.
             HolderFilter::Logins(_) if *stage == ComebackStage::NotAccepted => false,
             HolderFilter::Logins(pools) => keys
                 .login

@@ -17,7 +17,8 @@ const SHARE_MIN: f64 = 1.0 / 16.0;
 /// What the share regains in a second.
 const RECOVERY: f64 = 1.0 / 16.0;
 
-/// Halves while most returns are late, and recovers evenly otherwise.
+/// The share of planned closes that get a hold. It halves while most returns are reported late, and
+/// recovers evenly otherwise.
 #[derive(Debug, Default)]
 pub struct HoldShare {
     /// One minus the share.

@@ -7,9 +7,9 @@ use std::time::Instant;
 /// Clients with kept sessions that were closed on a broker and are not back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionsAway {
-    /// They still have time.
+    /// The clients that still have time to come back.
     pub awaited: usize,
-    /// They have had their time.
+    /// The clients whose time to come back is over.
     pub overdue: usize,
 }
 

@@ -88,7 +88,8 @@ pub struct WillCounts {
 /// What a table knew about a comeback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recognition {
-    /// It waited for this client id, or has cancelled a will for its topic. So the client ends no other hold with the same will topic.
+    /// The table waited for this client id, or has cancelled a will for its topic. So the client
+    /// ends no other hold with the same will topic.
     pub is_known: bool,
     /// The client's will is cancelled.
     pub is_cancelled: bool,
@@ -117,9 +118,9 @@ pub struct ComebackEffects {
 /// A change of the keys, for the next process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyChange {
-    /// There is a new entry.
+    /// An entry was added, with these keys.
     Added(EntryNumber, ClientKeys),
-    /// It is gone.
+    /// An entry was removed.
     Removed(EntryNumber),
 }
 
@@ -163,7 +164,8 @@ struct Hold {
     attempt_at: Option<Instant>,
 }
 
-/// See the module.
+/// The closed clients that one process waits for, over all pools: held wills, kept sessions on a
+/// broker that is being emptied, and the clients that a braked job has moved.
 #[derive(Debug, Default)]
 pub struct WillTable {
     /// Counts insertions and removals.
@@ -534,7 +536,7 @@ impl WillTable {
         }
     }
 
-    /// Whether that may be so for any hold now.
+    /// Whether the will of any hold may have to wait for a client that is connecting now.
     pub fn awaits_verdict(&self, now: Instant) -> bool {
         self.attempt_at.is_some_and(|at| now < at + ATTEMPT_TIME)
     }

@@ -46,7 +46,7 @@ pub(crate) struct Connection {
     pending: bool,
     serial: u64,
     picked_at: Duration,
-    /// It has waited for [`SILENT_AFTER`].
+    /// The client has waited for [`SILENT_AFTER`].
     is_overdue: bool,
     attempt: Attempt,
 }
@@ -300,7 +300,7 @@ impl World {
         }
     }
 
-    /// Also refuses clients that have waited too long.
+    /// Serves the queue of an instance, and refuses clients that have waited too long.
     pub(crate) fn tick_queue(&mut self, instance: usize) {
         self.serve_queue(instance);
         while let Some((process, _)) = self.process(instance)
@@ -386,7 +386,7 @@ impl World {
         }
     }
 
-    /// There may be capacity: waiting clients try again in order, until one fails.
+    /// Lets waiting clients try again in order, until one fails, because there may be capacity.
     pub(crate) fn retry_waiting(&mut self, instance: usize) {
         self.serve_queue(instance);
         while let Some((process, _)) = self.process(instance) {

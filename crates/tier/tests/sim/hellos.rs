@@ -53,7 +53,7 @@ enum Stage {
 struct Device {
     patience: Duration,
     round_trip: Duration,
-    /// It is part of a flood: it never finishes its handshake, and never closes.
+    /// The device is part of a flood: it never finishes its handshake, and never closes.
     is_mute: bool,
 }
 

@@ -98,7 +98,7 @@ pub(crate) struct Process {
     pub(crate) slowness: Option<Slowness>,
     /// The clients whose wills it holds.
     pub(crate) wills: WillTable,
-    /// The other members that hold some.
+    /// The members beside this one that hold wills.
     pub(crate) holders: Vec<WillHolder>,
     traffic: Vec<EndpointTraffic>,
 }

@@ -17,7 +17,7 @@ const JIFFY_MS: usize = 10;
 
 #[derive(Default)]
 struct Peer {
-    /// So many probes in a row get no answer.
+    /// How many probes in a row get no answer.
     losses: u8,
     unanswered: u8,
     answered_at: Duration,

@@ -42,7 +42,7 @@ pub(crate) struct Setup {
     pub(crate) reconnect_ms: std::ops::Range<u64>,
     /// Without peers, each instance balances on its own.
     pub(crate) peers: bool,
-    /// So many instances, from the first one on, balance and gossip like release 0.2.0.
+    /// How many instances, from the first one on, balance and gossip like release 0.2.0.
     pub(crate) older: usize,
     /// Members that probe each endpoint; `None`: all.
     pub(crate) probers: Option<u32>,
@@ -84,7 +84,7 @@ impl Setup {
         }
     }
 
-    /// The same without gossip, like other load balancers.
+    /// This setup without gossip, like other load balancers.
     pub(crate) fn local_only(mut self) -> Self {
         self.peers = false;
         self
@@ -293,7 +293,7 @@ impl World {
         self.later(instance, delay, task);
     }
 
-    /// The same without a delay.
+    /// Schedules work of a process after exactly `span`, without the delay with which tasks wake.
     pub(crate) fn later(&mut self, instance: usize, span: Duration, task: Task) {
         let start = self.instances[instance].starts;
         self.after(span, Event::Work { instance, start, task });

@@ -28,20 +28,21 @@ pub const GONE_KEPT: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reception {
     Works,
-    /// It has received no member since then. Each member begins like this.
+    /// The member has received no other member since this time. Each member begins like this.
     Doubted(Instant),
-    /// That has lasted for too long.
+    /// The member has received no other member for too long.
     Deaf,
 }
 
 /// What keeps a member alive while it is not received here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Proof {
-    /// Most of the others receive it.
+    /// Most of the others receive the member.
     Majority,
-    /// They do not, and its gossip has shown that they only lack a path to it.
+    /// Most of the others do not receive the member, but its gossip has shown that they only lack a
+    /// path to it.
     Gossip,
-    /// The same, and one of them receives it.
+    /// The member's gossip has shown that it lives, and at least one other member receives it.
     Witness,
 }
 
@@ -52,15 +53,15 @@ pub(super) struct MemberEntry {
     pub(super) addr: SocketAddr,
     pub(super) phase: MemberPhase,
     pub(super) is_lost: bool,
-    /// Others receive it, and this instance has not for long.
+    /// Others receive the member, and this instance has not for long.
     pub(super) is_indirect: bool,
-    /// While it is lost: since when most others report that they receive it.
+    /// While the member is lost: since when most others report that they receive it.
     reported_since: Option<Instant>,
     proof: Proof,
-    /// Stamp of its last gossiped record, and when that arrived.
+    /// Stamp of the member's last gossiped record, and when that arrived.
     pub(super) gossiped_us: u64,
     gossiped_at: Option<Instant>,
-    /// Queries since its last message.
+    /// Queries since the member's last message.
     unanswered: u32,
     /// See [`Member::is_unresponsive`].
     pub(super) is_unresponsive: bool,
@@ -69,25 +70,25 @@ pub(super) struct MemberEntry {
     pub(super) since: Instant,
     release: Arc<str>,
     commit: Arc<str>,
-    /// When it sent the last message that is known here.
+    /// When the member sent the last message that is known here.
     last_message_at: Option<Instant>,
-    /// When it was last received directly.
+    /// When the member was last received directly.
     pub(super) direct_at: Instant,
-    /// Stamp of its last message, from itself or from others.
+    /// Stamp of the member's last message, from itself or from others.
     sent_us: u64,
     /// Stamp of the last news received directly, with nothing missing before.
     received_us: u64,
     /// Stamp of the last news, by its last heartbeat.
     announced_us: u64,
-    /// Stamp of its last answer to a claim.
+    /// Stamp of the member's last answer to a claim.
     answered_us: u64,
-    /// Since when it does not receive us, by its heartbeats.
+    /// Since when the member does not receive us, by its heartbeats.
     not_receiving_since: Option<Instant>,
-    /// Whether it receives any member, by its heartbeats.
+    /// Whether this member receives any other, by its heartbeats.
     reception: Reception,
-    /// When it, or others about it, were last queried.
+    /// When the member, or others about it, were last queried.
     queried_at: Option<Instant>,
-    /// The members that it receives, and when it reported them.
+    /// The members that the member receives, and when it reported them.
     silences: Vec<(MemberTag, SinceLastHeard)>,
     silences_reported_at: Option<Instant>,
     offset: ClockOffset,
@@ -154,7 +155,7 @@ impl MemberEntry {
         now.saturating_duration_since(self.direct_at)
     }
 
-    /// Its counts are dropped, and requested again when it is back.
+    /// Marks the member as lost. Its counts are dropped, and requested again when it is back.
     pub(super) fn mark_lost(&mut self, now: Instant) {
         self.is_lost = true;
         self.reported_since = None;
@@ -178,7 +179,7 @@ impl MemberEntry {
         MemberStart { tag: self.tag, generation: self.generation }
     }
 
-    /// Whether it may run, and datagrams are missing in one direction or both.
+    /// Whether the member may run, and datagrams are missing in one direction or both.
     pub(super) fn lacks_path(&self, now: Instant) -> bool {
         self.phase != MemberPhase::Gone
             && (self.silence(now) >= DEAD_AFTER || self.not_receiving_since.is_some())
@@ -193,7 +194,9 @@ impl MemberEntry {
         self.gossiped_at.is_some_and(|at| now < at + GOSSIP_VALID_FOR)
     }
 
-    /// Whether it counts whatever most members say. One that receives it notices its death within a second, so then that one decides.
+    /// Whether the member still counts although most others do not receive it. Its gossip keeps it
+    /// alive. But once another member receives it, that witness decides, because it notices a death
+    /// within a second.
     pub(super) fn review_proof(&mut self, votes: Votes, now: Instant) -> bool {
         if self.proof == Proof::Gossip && votes.received > 0 {
             self.proof = Proof::Witness;
@@ -216,7 +219,8 @@ impl MemberEntry {
         self.is_unresponsive = true;
     }
 
-    /// Remembers which brokers it used, because it may still serve their clients.
+    /// Drops the member's records, but remembers which brokers it used, because it may still serve
+    /// their clients.
     fn drop_records(&mut self) {
         self.received_us = 0;
         let pools = std::mem::take(&mut self.pools);
@@ -234,7 +238,7 @@ impl MemberEntry {
         }
     }
 
-    /// It was received directly. `true` if that changes the view.
+    /// Records that the member was received directly. `true` if that changes the view.
     pub(super) fn record_receipt(&mut self, now: Instant) -> bool {
         self.direct_at = now;
         self.unanswered = 0;
@@ -256,7 +260,8 @@ impl MemberEntry {
         }
     }
 
-    /// Counted and not timed, because the silence may be a stall of this process.
+    /// Whether the member has left too many queries unanswered. They are counted and not timed,
+    /// because the silence may be a stall of this process.
     pub(super) const fn ignores_queries(&self) -> bool {
         self.unanswered >= UNANSWERED_MAX
     }
@@ -266,7 +271,8 @@ impl MemberEntry {
         self.reported_silence(tag).is_some_and(|silence| silence.is_below(UNRESPONSIVE_AFTER))
     }
 
-    /// Whether it has received the member recently, by its last report. `None`: it has sent none.
+    /// Whether this member has received the member `tag` recently, by its last report. `None`: it
+    /// has sent none.
     pub(super) fn receives(&self, tag: MemberTag, now: Instant) -> Option<bool> {
         let age = now.saturating_duration_since(self.silences_reported_at?);
         Some(self.reported_silence(tag).is_some_and(|silence| silence.span() + age < DEAD_AFTER))
@@ -277,12 +283,13 @@ impl MemberEntry {
         found.ok().map(|at| self.silences[at].1)
     }
 
-    /// Whether it has sent its complete record here. From then on it also sends its news.
+    /// Whether the member has sent its complete record here. From then on it also sends its news.
     pub(super) const fn has_sent_record(&self) -> bool {
         self.received_us > 0
     }
 
-    /// The members that it receives, by its last heartbeat. `None`: it has sent none, or has just started itself and may know none of them.
+    /// The members that this member receives, by its last heartbeat. `None`: it has sent none, or
+    /// has just started itself and may know none of them.
     pub(super) fn received_members(&self) -> Option<impl Iterator<Item = MemberTag>> {
         let has_list = self.silences_reported_at.is_some()
             && Duration::from_micros(self.sent_us) >= DOUBTED_AFTER;
@@ -304,8 +311,8 @@ impl MemberEntry {
         announced_us > self.received_us && is_late && self.may_query(now, RECORD_QUERY_INTERVAL / 8)
     }
 
-    /// Records whether it receives us. If it has not for long, it sends us nothing and its counts are outdated, unless gossip
-    /// brings them. `true` if that changes the view.
+    /// Records whether the member receives us. If it has not for long, it sends us nothing and its
+    /// counts are outdated, unless gossip brings them. `true` if that changes the view.
     pub(super) fn record_reception(&mut self, is_receiving: bool, now: Instant) -> bool {
         if is_receiving {
             self.not_receiving_since = None;
@@ -325,7 +332,8 @@ impl MemberEntry {
         is_noticed
     }
 
-    /// Records whether it receives any member. A deaf one answers no claim, so it counts as indirect. `true` if that changes the view.
+    /// Records whether this member receives any member. A deaf one answers no claim, so it counts
+    /// as indirect. `true` if that changes the view.
     pub(super) fn record_deafness(&mut self, receives_any: bool, now: Instant) -> bool {
         let before = (self.is_deaf(), self.is_indirect);
         self.reception = match self.reception {
@@ -411,7 +419,8 @@ impl MemberEntry {
         news
     }
 
-    /// The records that are held now are those of the answer, or newer ones.
+    /// Notes the answered claims in the records of their pools. Those records are by now the ones
+    /// of the answer, or newer ones.
     fn apply_answers(&mut self, answered: Vec<(String, u64)>) {
         let pools = Arc::make_mut(&mut self.pools);
         for (pool, number) in answered {
@@ -504,7 +513,8 @@ impl MemberEntry {
     }
 }
 
-/// An answer counts only together with the record of its pool.
+/// The pools and claim numbers that `answers` confirm. An answer counts only together with the
+/// record of its pool.
 fn answered_pools(pools: &[(String, PoolRecord)], answers: &[Answer]) -> Vec<(String, u64)> {
     let answer_for = |(pool, _): &(String, PoolRecord)| {
         Some((pool.clone(), answers.iter().find(|answer| answer.is_for(pool))?.number))

@@ -49,7 +49,7 @@ fn heartbeat_of(id: &str, received: &[&str]) -> MemberUpdate {
     }
 }
 
-/// Of a member that has been running for a while.
+/// The table of a member that has been running for a while, and the current time.
 fn table() -> (MemberTable, Instant) {
     let now = Instant::now();
     let table = MemberTable { is_introduced: true, ..MemberTable::new("me".into(), now) };

@@ -24,7 +24,7 @@ const SEEDS: u64 = 80;
 /// With late news, no rule holds the bound for every seed: see docs/contributors/testing.md. One of so many may miss it.
 const SEEDS_PER_LATE_MISS: u64 = 400;
 
-/// One of so many may miss it by more than [`References::head_start`].
+/// One of this many seeds may miss the bound by more than [`References::head_start`].
 const SEEDS_PER_PLAIN_MISS: u64 = 1000;
 
 /// A client waits this long for news at most, so after such a pause all have a broker.
@@ -463,7 +463,8 @@ fn distant_members_seldom_overfill_it_more_than_independent_proxies() {
     assert!(missed.len() <= 6, "{missed:?}");
 }
 
-/// Its own connections are uneven, so it must not go by those because of a few late claims.
+/// The member's own connections are uneven, so it must not balance by them because of a few late
+/// claims.
 #[test]
 fn a_stall_does_not_make_a_member_undo_what_it_has_filled_for_the_tier() {
     for seed in 0..6 {

@@ -34,7 +34,8 @@ pub(super) struct References {
 }
 
 impl References {
-    /// Both start with these connections, by instance and broker.
+    /// The proxies and the dispatcher, both starting with these connections, by instance and
+    /// broker.
     pub(super) fn starting_from(held: &[Vec<u32>], weights: &[u16]) -> Self {
         let proxies: Vec<_> =
             held.iter().map(|counts| Proxy { counts: counts.clone(), next: 0 }).collect();

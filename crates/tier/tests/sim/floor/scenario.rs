@@ -20,7 +20,7 @@ pub(super) struct Scenario {
     pub(super) delay: Duration,
     pub(super) loss_percent: u8,
     pub(super) paths: Paths,
-    /// So many instances, from the first one on, run release 0.2.0.
+    /// How many instances, from the first one on, run release 0.2.0.
     pub(super) older: usize,
     /// Clients that are connected at the start, evenly over the instances.
     pub(super) connected: u32,
@@ -34,7 +34,7 @@ pub(super) enum Paths {
     Equal,
     /// The last instance is so much farther away.
     OneDistant(Duration),
-    /// There is none between the first instance and the last.
+    /// The first instance and the last have no path between them.
     OneBroken,
     /// The last instance reaches only the first.
     OneApart,
@@ -60,7 +60,7 @@ impl Paths {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Start {
     Served,
-    /// It has been empty and ready for some seconds.
+    /// The broker has been empty and ready for some seconds.
     WasDrained,
     /// The first step follows the probe that finds it up again.
     WasDown,
@@ -147,7 +147,8 @@ impl Scenario {
         scenario
     }
 
-    /// The same on a network with a flaw. In half of the seeds, a long trickle comes first, and then a lot at the other instances.
+    /// Generates a scenario on a network with a flaw. In half of the seeds, a long trickle comes
+    /// first, and then a lot at the other instances.
     pub(super) fn generate_with_flaw(seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed ^ 0x666c_6177);
         let instances = rng.usize(3..=6);

@@ -23,7 +23,8 @@ const RETURN_TIME: Duration = Duration::from_secs(4);
 /// Members know of a fault after this time, at the latest: one probe interval, and three probes that time out.
 const NOTICE_TIME: Duration = Duration::from_secs(5);
 
-/// That clients cannot reach an instance shows once so many have failed to arrive there, and after this time at the latest.
+/// The number of clients that must have failed to arrive at an instance to show that it is
+/// unreachable, and the time after which that shows at the latest.
 const HIDDEN_NOTICE: (u32, Duration) = (32, Duration::from_secs(30));
 
 /// The rows about the name in the table of exceptions.
@@ -75,9 +76,10 @@ struct Outcome {
     failed: u64,
     /// For each [`WINDOW`], the mean clients of the fullest instance.
     fullest: Vec<f64>,
-    /// The same with the clients that [`Exception::Diverted`] leaves out.
+    /// For each [`WINDOW`], the mean clients of the fullest instance, including those that
+    /// [`Exception::Diverted`] leaves out.
     fullest_in_all: Vec<f64>,
-    /// The same for the clients that are not connected.
+    /// For each [`WINDOW`], the mean number of clients that are not connected.
     waiting: Vec<f64>,
 }
 

@@ -29,7 +29,7 @@ enum Choice {
     First,
     /// The lowest, as after the sorting of `getaddrinfo`.
     Lowest,
-    /// The one that it had.
+    /// The address that the client had before.
     Former,
 }
 

@@ -18,14 +18,16 @@ pub(super) enum Habit {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum FaultKind {
-    /// It starts again when the fault ends.
+    /// Kills the instance, which starts again when the fault ends.
     Kill(usize),
-    /// The same in order: it is leaving for [`super::tier::DRAIN_DELAY`].
+    /// Stops the instance in order: it is leaving for [`super::tier::DRAIN_DELAY`], and starts
+    /// again when the fault ends.
     Stop(usize),
     Freeze(usize),
     /// A new process takes over when the fault begins.
     Upgrade(usize),
-    /// It loses the network of the members and the brokers. `can_send`: only what it should receive is lost.
+    /// The instance loses the network of the members and the brokers. `can_send`: only what it
+    /// should receive is lost.
     CutOff {
         instance: usize,
         can_send: bool,
