@@ -20,7 +20,7 @@ type Difference = (Arc<str>, Arc<str>);
 
 #[derive(Debug, Default)]
 pub(super) struct ChangeLogger {
-    /// When each is to be logged. `None`: it was.
+    /// When each difference is to be logged. `None`: it has been logged.
     differing: BTreeMap<Difference, Option<Instant>>,
     clock_is_wrong: bool,
 }

@@ -6,7 +6,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// What a query is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueryPurpose {
-    /// Anybody who may read can ask for it, and it may take a member long.
+    /// A query that only reads. Anybody who may read can ask for it, and it may take a member long.
     Look,
     /// A cheap look, for which the commands that give orders wait.
     Progress,

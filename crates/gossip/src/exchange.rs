@@ -34,7 +34,7 @@ struct SentQuery<R> {
     replies: R,
     /// Members that have not replied.
     waiting_for: Vec<SocketAddr>,
-    /// It has one receiver.
+    /// The query has only one receiver.
     is_single: bool,
     at: Instant,
     timeout: Duration,
@@ -71,12 +71,13 @@ pub enum QueryStatus {
     Replied(Vec<u8>),
 }
 
-/// See the module. `R`: where the replies to a query go.
+/// The queries that this member has sent and received, so that each is repeated until it is
+/// answered, and processed once. `R`: where the replies to a query go.
 #[derive(Clone, Debug)]
 pub struct QueryExchange<R> {
     next: QueryId,
     sent: BTreeMap<QueryId, SentQuery<R>>,
-    /// The last one has sent the latest query.
+    /// The queries received from each process. The last entry has sent the latest query.
     received: VecDeque<QuerySeries>,
     replies: VecDeque<SentReply>,
     replies_bytes: usize,
@@ -218,7 +219,7 @@ impl<R> SentQuery<R> {
         self.next_at().map_or(deadline, |next| next.min(deadline))
     }
 
-    /// When it is sent next. `None`: it was sent often enough.
+    /// When the query is sent next. `None`: it was sent often enough.
     fn next_at(&self) -> Option<Instant> {
         match self.attempts {
             0 => Some(self.at),

@@ -163,7 +163,7 @@ impl Cluster {
             && self.inner.seed_addrs.borrow().iter().all(|addr| *addr == own)
     }
 
-    /// Whether its seeds name another instance than this one, or cannot be resolved.
+    /// Whether this instance's seeds name another instance than this one, or cannot be resolved.
     pub fn has_other_seeds(&self) -> bool {
         let seeds = Arc::clone(&self.inner.seed_addrs.borrow());
         if seeds.is_empty() {

@@ -51,7 +51,8 @@ pub(super) struct Inquiries {
     received: mpsc::Sender<Inquiry>,
     commands: mpsc::Sender<ClusterCommand>,
     transport: Arc<ClusterTransport>,
-    /// The advertised addresses of the members whose datagrams come from another one, as behind NAT, by that one.
+    /// Maps the source address of a member's datagrams to its advertised address, where the two
+    /// differ, as behind NAT.
     advertised: BTreeMap<SocketAddr, SocketAddr>,
 }
 

@@ -22,7 +22,7 @@ pub struct PingReply {
     pub from: SocketAddr,
     /// The body.
     pub text: String,
-    /// How far its clock is ahead of ours, ignoring the network delay, milliseconds.
+    /// How far the member's clock is ahead of ours, ignoring the network delay, milliseconds.
     pub clock_ahead_ms: i64,
 }
 

@@ -19,7 +19,7 @@ pub enum SeedError {
     /// The resolver has failed.
     #[error("{0}")]
     Lookup(Box<dyn std::error::Error + Send + Sync>),
-    /// It has not answered in time.
+    /// The look-up had no answer within this time.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
 }
@@ -31,11 +31,13 @@ pub type SeedFuture = Pin<Box<dyn Future<Output = Result<Vec<SocketAddr>, SeedEr
 pub type SeedResolver = Arc<dyn Fn(Seed) -> SeedFuture + Send + Sync>;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same while the instance waits for it to start.
+/// The timeout of a look-up at the start, when the instance waits for it.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// While alone. If a whole tier starts at once, each instance at first finds only itself behind the tier's name.
+/// The time between look-ups while no other member is known. If a whole tier starts at once, each
+/// instance at first finds only itself behind the tier's name.
 const LOOKUP_INTERVAL_ALONE: Duration = Duration::from_secs(1);
-/// While it is open whether a member was removed. Until that is known, commands fail for it.
+/// The time between look-ups while it is unclear whether a member was removed. Until that is known,
+/// commands fail for it.
 const LOOKUP_INTERVAL_IN_DOUBT: Duration = Duration::from_secs(3);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a failed lookup while there are other members. It doubles up to [`LOOKUP_INTERVAL`].
@@ -48,7 +50,7 @@ pub(super) struct Seeds {
     pub(super) reloads: u64,
     pub(super) resolver: SeedResolver,
     pub(super) addrs: watch::Sender<Arc<Vec<SocketAddr>>>,
-    /// The same with their origins, after each round of look-ups.
+    /// The addresses of the seeds with their origins, published after each round of look-ups.
     pub(super) origins: watch::Sender<SeedAddresses>,
     pub(super) attendance: watch::Receiver<Arc<Attendance>>,
     pub(super) advertised: AdvertisedAddress,
@@ -61,7 +63,7 @@ pub(super) struct Seeds {
 #[derive(Clone, Default)]
 struct SeedAnswer {
     addrs: Vec<SocketAddr>,
-    /// When its look-up began. `None`: the seed is an address, or has no answer yet.
+    /// When the seed's look-up began. `None`: the seed is an address, or has no answer yet.
     looked_up_at: Option<std::time::Instant>,
 }
 
@@ -129,7 +131,8 @@ impl Seeds {
         }
     }
 
-    /// If the network came up late or the address has changed, the instance is alone, because others send to the old address.
+    /// Updates the advertised address. If the network came up late or the address has changed, the
+    /// instance is alone, because others send to the old address.
     fn check_own_addr(&self) {
         let targets = self.addrs.borrow().to_vec();
         let current = self.own_addr.borrow().ip();
@@ -258,7 +261,8 @@ impl AdvertisedAddress {
         Some(SocketAddr::new(*ip, self.bound.port()))
     }
 
-    /// The same at the start, before the seeds were looked up.
+    /// The address to advertise at the start, before the seeds have been looked up. Without a route
+    /// to any of them, it is a loopback address.
     pub(super) async fn find_first(&self, seeds: &[Seed], resolver: &SeedResolver) -> SocketAddr {
         let mut targets = Vec::new();
         if self.configured.is_none() && self.bound.ip().is_unspecified() {

@@ -12,7 +12,7 @@ pub trait VirtualNetwork: Send + Sync {
 
 /// A socket of a [`VirtualNetwork`].
 pub trait VirtualSocket: Send + Sync {
-    /// Where it is bound.
+    /// Where the socket is bound.
     fn addr(&self) -> SocketAddr;
 
     /// Sends a datagram, which may be lost.

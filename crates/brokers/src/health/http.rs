@@ -44,7 +44,8 @@ pub(super) struct HttpProbe<'a> {
     /// The brokers that need the fallback path.
     pub(super) missing_paths: &'a Mutex<MissingPaths>,
     pub(super) headers: Option<&'a HeaderMap>,
-    /// The pool's; only used for the pool's own port, because no other port of a broker expects it.
+    /// The pool's options for connections. They are only used for the pool's own port, because no
+    /// other port of a broker expects a PROXY header or TLS.
     pub(super) connect_options: ConnectOptions<'a>,
 }
 
@@ -171,7 +172,7 @@ pub(super) struct RequestOptions<'a> {
     pub(super) port: u16,
     pub(super) connect_options: ConnectOptions<'a>,
     pub(super) path: &'a str,
-    /// They replace the usual headers of the same name.
+    /// Headers that replace the usual ones of the same name.
     pub(super) headers: HeaderMap,
 }
 

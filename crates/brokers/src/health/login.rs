@@ -23,7 +23,7 @@ pub struct Login {
     pub user: Option<String>,
     /// The file with the secret.
     pub file: PathBuf,
-    /// Its last valid content.
+    /// The last valid content of the file with the secret.
     pub secret: Secret,
 }
 

@@ -210,7 +210,7 @@ mod tests {
         connect(5, "probe-1", None, None)
     }
 
-    /// The same, written by hand from MQTT 5.0 §3.1.
+    /// The probe's CONNECT in MQTT 5.0, written by hand from §3.1 of the specification.
     const CONNECT_V5: &[u8] = b"\x10\x14\x00\x04MQTT\x05\x02\x00\x0a\x00\x00\x07probe-1";
 
     async fn exchange(

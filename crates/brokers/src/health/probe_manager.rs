@@ -90,7 +90,8 @@ struct Probes<P, F> {
 struct CheckerHandle {
     /// The name from discovery. It is part of the probe, so a new name needs a new checker.
     name: String,
-    /// A broker that comes back needs a probe at once, so it gets a new checker.
+    /// Whether discovery no longer listed the broker. One that comes back needs a probe at once, so
+    /// it gets a new checker.
     is_vanished: bool,
     recheck: Arc<Notify>,
     _end: DropGuard,

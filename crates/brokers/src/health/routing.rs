@@ -32,7 +32,8 @@ const ORDERS_MAX: usize = 64;
 
 /// The inputs and outputs of one pool's routing probe.
 pub struct RoutingProbe {
-    /// The probe runs while they have `routing`. A change renews its connections, and keeps what it has found.
+    /// The settings of the health checks. The probe runs while they have `routing`. A change renews
+    /// its connections, and keeps what it has found.
     pub settings: watch::Receiver<Settings>,
     /// The brokers and their states.
     pub snapshot: watch::Receiver<Arc<PoolSnapshot>>,
@@ -78,11 +79,12 @@ impl RoutingProbe {
 }
 
 struct SessionHandle {
-    /// Part of its client id and of its topic, and the payload of its messages.
+    /// A random number that names the session. It is part of its client id and of its topic, and
+    /// the payload of its messages.
     name: u64,
     orders: mpsc::Sender<SessionOrder>,
     is_subscribed: bool,
-    /// Its present connection has received a message.
+    /// The session's present connection has received a message.
     has_delivered: bool,
     /// The name of the topic that it has subscribed to for [`RoutingJudge::renewals`].
     new_topic: Option<u64>,
@@ -298,7 +300,8 @@ impl<'p> Rounds<'p> {
         }
     }
 
-    /// With a topic that no broker has seen, because a cluster may remember the route for an old one.
+    /// Subscribes to a topic that no broker has seen, because a cluster may remember the route for
+    /// an old one.
     fn subscribe_anew(&mut self) {
         let receivers: BTreeSet<_> = self.judge.renewals().map(|route| route.to).collect();
         for (_, session) in
@@ -309,7 +312,8 @@ impl<'p> Rounds<'p> {
         }
     }
 
-    /// Their payload mixes the sender's name with the topic's, so that no message for another subscription is taken for one of them.
+    /// Publishes the messages that test new subscriptions. Their payload mixes the sender's name
+    /// with the topic's, so that no message for another subscription is taken for one of them.
     fn send_renewals(&self) {
         for ProbeRoute { from, to } in self.judge.renewals() {
             if let Some(sender) = self.sessions.get(&from)
@@ -330,7 +334,8 @@ impl<'p> Rounds<'p> {
         }
         for (from, names) in receivers {
             if let Some(sender) = self.sessions.get(&from).filter(|one| one.is_subscribed) {
-                // See `ORDERS_MAX`.
+                // Only a session whose broker does not read has a full queue, and that broker gives
+                // no verdict anyway.
                 sender.orders.try_send(SessionOrder::Publish(names)).unwrap_or(());
             }
         }
@@ -346,7 +351,8 @@ impl<'p> Rounds<'p> {
     }
 }
 
-/// The beginning of a split is logged as a problem, and the states of single brokers by their pool.
+/// Logs that a split has ended. Its beginning is logged as a problem, and the states of single
+/// brokers by their pool.
 fn log_end_of_split(
     pool: &PoolSnapshot,
     before: Option<&RoutingVerdict>,

@@ -73,12 +73,12 @@ pub(super) enum SessionEvent {
 
 /// Why a connection has ended.
 enum SessionEnd {
-    /// The probe no longer needs it.
+    /// The probe no longer needs the connection.
     Cancelled,
-    /// The probe wants a new one.
+    /// The probe wants a new connection.
     Replaced,
     Refused(ProbeObstacle),
-    /// The broker has closed or reset it.
+    /// The broker has closed or reset the connection.
     Closed,
     Failed(ProbeError),
 }
@@ -240,7 +240,7 @@ impl ProbeSession {
         let mut packets = Vec::new();
         encode_subscribe(link.version, &topic(routing, self.name), &mut packets)?;
         link.connection.send(&packets, &deadline).await?;
-        // They were meant for an earlier connection.
+        // Discard the waiting orders, which were meant for an earlier connection.
         while self.orders.try_recv().is_ok() {}
         loop {
             self.take_packets(link).await?;

@@ -157,7 +157,8 @@ impl Actor {
     }
 
     fn log_transition(&self, transition: &Transition) {
-        // The result of its first probe follows at once.
+        // Do not report that a new endpoint is unproven: the result of its first probe follows at
+        // once.
         if transition.from.is_none() && transition.to == Some(EndpointState::Unproven) {
             return;
         }
@@ -172,7 +173,9 @@ impl Actor {
         );
     }
 
-    /// Brokers that serve clients with the present settings do not fail for the PROXY header. Without an endpoint, it is about all.
+    /// The likely cause of a failure, for the log. Hints at the PROXY header or TLS are left out if
+    /// the broker serves clients with the present settings, because those cannot be the cause.
+    /// Without an `endpoint`, any broker of the pool counts.
     fn hint(&self, endpoint: Option<EndpointId>, failure: ConnectFailure) -> String {
         let has_clients = self.pool.report().iter().any(|one| {
             endpoint.is_none_or(|id| id == one.view.id()) && one.traffic.own > one.traffic.pending

@@ -13,14 +13,16 @@ use tidegate_tier::members::timing::CLAIM_WAIT;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-/// Workers read the clock before they lock the picker, so a claim can be a moment younger than one of its clients.
+/// The pause before a client whose time is over looks for its result again. Workers read the clock
+/// before they lock the picker, so a claim can be a moment younger than one of its clients.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 type PickResult = Result<PickOutcome, PickRefusal>;
 
 #[derive(Default)]
 pub(super) struct ClaimQueue {
-    /// In the picker's order. Locked while the picker is locked, never the other way round.
+    /// The waiting clients, in the picker's order. Locked while the picker is locked, never the
+    /// other way round.
     waiting: Mutex<VecDeque<oneshot::Sender<PickResult>>>,
     pub(super) made: Notify,
 }
@@ -29,7 +31,8 @@ pub(super) struct ClaimQueue {
 pub(super) struct ClaimedPick(oneshot::Receiver<PickResult>);
 
 impl ClaimQueue {
-    /// Must be called while the picker that has counted the client is locked.
+    /// Adds a client to the queue. Call it while the picker that has counted the client is locked,
+    /// so that both have the clients in the same order.
     pub(super) fn join(&self) -> ClaimedPick {
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().push_back(sender);
@@ -89,7 +92,8 @@ impl Pool {
         let senders: Vec<_> = self.claims.waiting.lock().drain(..picks.len()).collect();
         let outcomes = picks.into_iter().map(|picked| Ok(PickOutcome::new(self, picked?)));
         let outcomes: Vec<PickResult> = outcomes.collect();
-        // An outcome that is not received locks the picker to release its connection.
+        // Unlock first: an outcome that no client receives is dropped here, and locks the picker to
+        // release its connection.
         drop(picker);
         for (sender, outcome) in senders.into_iter().zip(outcomes) {
             drop(sender.send(outcome));

@@ -28,18 +28,18 @@ const SUSPECTS_MAX: usize = 64;
 pub struct ClosedConnection {
     /// The client's address.
     pub client: SocketAddr,
-    /// When it was accepted.
+    /// When the connection was accepted.
     pub accepted: Instant,
-    /// When it was closed.
+    /// When the connection was closed.
     pub at: Instant,
 }
 
-/// The other client with the same id.
+/// A second client that uses the same client id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtherClient {
-    /// Its address.
+    /// The client's address.
     pub client: SocketAddr,
-    /// The member it is connected to, if it is not this one.
+    /// The member the client is connected to, if it is not this one.
     pub member: Option<String>,
 }
 
@@ -57,18 +57,19 @@ pub struct SuspectedConflict {
 #[derive(Clone, Debug)]
 struct CloseHistory {
     since: Instant,
-    /// Connections closed since then.
+    /// Connections closed after `since`.
     times: u32,
     last: ClosedConnection,
-    /// The other client in the last takeover since then.
+    /// The client that was displaced in the last takeover after `since`.
     other_client: Option<SocketAddr>,
-    /// The conflict was reported since then.
+    /// The conflict was reported after `since`.
     is_reported: bool,
-    /// The other client, as last reported.
+    /// The second client with this id, as last reported.
     reported: Option<OtherClient>,
 }
 
-/// See the module.
+/// Detects client ids that two clients use: the broker closes one when the other connects, that one
+/// reconnects, and so on.
 #[derive(Debug, Default)]
 pub struct ClientIdConflicts {
     state: Mutex<State>,
@@ -150,7 +151,7 @@ impl ClientIdConflicts {
             .collect()
     }
 
-    /// The other client with this id, if the conflict was reported and continues.
+    /// The second client with this id, if the conflict was reported and continues.
     pub fn other_client(&self, client_id: &str, now: Instant) -> Option<OtherClient> {
         let state = self.state.lock();
         let history = state.ids.get(client_id)?;
@@ -180,7 +181,8 @@ impl CloseHistory {
             self.times = self.times.saturating_add(1);
             self.last = closed;
         }
-        // It had been accepted before the previous connection was closed.
+        // This connection was accepted before the previous one was closed, so it has taken over the
+        // id.
         if closed.accepted < before.at {
             self.other_client = Some(before.client);
         }

@@ -34,7 +34,7 @@ pub struct Fallback {
     state: Mutex<FallbackState>,
     /// The phase is not [`FallbackPhase::Own`]. Clients that arrive read this without the lock.
     is_on: AtomicBool,
-    /// The other pool has brokers.
+    /// The fallback pool has brokers that could serve clients.
     is_ready: AtomicBool,
     /// Wakes the task, and clients that wait for a broker.
     changed: Notify,

@@ -254,7 +254,8 @@ impl Pool {
 
     /// Applies the settings of a reload. Existing connections stay, even above the new limits. The name does not change.
     pub fn reconfigure(&self, settings: Settings, thresholds: Thresholds) {
-        // Without `..`: see `process::reload`.
+        // The pattern has no `..`, so that a new setting does not compile until a reload handles
+        // it.
         let Settings {
             admission,
             ref fallback,
@@ -307,7 +308,9 @@ impl Pool {
         self.intake.enter(client, client_id, sleep).await
     }
 
-    /// The same for the budget of TLS handshakes.
+    /// Waits until the budget of TLS handshakes admits the client; returns at once without such a
+    /// budget. Fails if that would take longer than `max_wait`. Cancel-safe. `sleep` is the
+    /// caller's timer.
     pub async fn admit_handshake<S: Future<Output = ()>>(
         &self,
         client: IpAddr,
@@ -457,7 +460,7 @@ impl Pool {
         traffic.iter().filter(|counted| counted.own > 0).map(|counted| counted.id).collect()
     }
 
-    /// The other members' records, as the choice of an endpoint uses them.
+    /// The records of the other members, as the choice of an endpoint uses them.
     pub fn peers(&self) -> Vec<PeerCounts> {
         self.picker.lock().peers().cloned().collect()
     }

@@ -26,7 +26,7 @@ pub type LateAnswer = BoxFuture<'static, bool>;
 #[derive(Default)]
 pub(super) struct LateAnswers {
     watched: Mutex<BTreeSet<EndpointId>>,
-    /// Those that the pool's task has not taken yet.
+    /// The CONNECTs to watch that the pool's task has not taken yet.
     new: Mutex<Vec<LeftConnect>>,
     work: Notify,
 }

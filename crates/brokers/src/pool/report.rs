@@ -13,7 +13,7 @@ use tidegate_tier::members::counts::ConnectionCounts;
 /// An endpoint with its counts.
 #[derive(Clone, Debug)]
 pub struct EndpointReport {
-    /// Its state, from the snapshot.
+    /// The endpoint's state, from the snapshot.
     pub view: EndpointSnapshot,
     /// Only other members have connections there. This instance has no verdict on it, so `view` shows it as vanished.
     pub is_elsewhere: bool,

@@ -145,7 +145,7 @@ pub struct AdmissionSettings {
 }
 
 impl AdmissionSettings {
-    /// How fast it allows planned closes at best.
+    /// How fast the `admission` table allows planned closes at best.
     pub fn close_rates_max(&self) -> CloseRates {
         CloseRates {
             connects: close_rate_max(self.connects_per_second),

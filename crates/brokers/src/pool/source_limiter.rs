@@ -17,7 +17,8 @@ use tokio::sync::Notify;
 /// How often usage is sent to the other members, while there is any to report.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// Limits each source of clients over the whole tier: the rate of its new connections, and the
+/// number of its open ones.
 #[derive(Debug)]
 pub struct SourceLimiter {
     rates: OnceLock<SourceRates>,
@@ -112,7 +113,7 @@ impl SourceLimiter {
         self.clients.fetch_add(1, Relaxed);
     }
 
-    /// Counts the end of its connection.
+    /// Counts the end of a connection that [`Self::enter`] has counted.
     pub fn leave(&self) {
         self.clients.fetch_sub(1, Relaxed);
     }

@@ -19,13 +19,14 @@ const TICK: Duration = Duration::from_millis(5);
 pub(super) enum PickOutcome {
     Now(Slot, EndpointId),
     Queued(QueuedPick),
-    /// It has no endpoint yet.
+    /// The client waits for a claim, and has no endpoint yet.
     Claimed(ClaimedPick),
 }
 
 #[derive(Default)]
 pub(super) struct Turns {
-    /// Locked while the picker is locked, never the other way round.
+    /// The signals of the waiting clients. Locked while the picker is locked, never the other way
+    /// round.
     waiting: Mutex<HashMap<Ticket, Arc<TurnSignal>>>,
     count: AtomicU32,
     work: Notify,
@@ -44,12 +45,14 @@ pub(super) struct QueuedPick {
     picked: Pick,
     ticket: Ticket,
     signal: Arc<TurnSignal>,
-    /// Its [`Slot`] counts from now on.
+    /// The wait is over, and a [`Slot`] counts the connection from now on, so dropping this
+    /// releases nothing.
     is_over: bool,
 }
 
 impl PickOutcome {
-    /// Must be called while the picker that picked is locked.
+    /// Turns a pick into a slot or a place in the queue. Call it while the picker is still locked,
+    /// or the client's turn could come before it waits for it.
     pub(super) fn new(pool: &Arc<Pool>, picked: Pick) -> Self {
         let pool = Arc::clone(pool);
         let Some(ticket) = picked.ticket else {

@@ -161,7 +161,7 @@ fn keyring() -> Keyring {
     Keyring::new(&[Secret::new(KEY.into())]).unwrap()
 }
 
-/// The same, sealed as the first release did.
+/// The messages of `today`, sealed as the first release did.
 fn sealed_today() -> Vec<(String, Vec<u8>)> {
     let mut datagrams = Vec::new();
     for (name, kind, message) in today() {
@@ -270,7 +270,8 @@ type ReleasedPool = (
     ExtraSections,
 );
 
-/// The same, without the sections that it does not know and only passes on.
+/// Decodes an update as the first release does, without the sections that it does not know and only
+/// passes on.
 fn as_the_first_release_reads(message: &[u8]) -> ReleasedUpdate {
     let read: Result<ReleasedUpdate, _> = codec::unpack(message);
     let mut update = read.unwrap_or_else(|error| panic!("{error}. {RULE}"));

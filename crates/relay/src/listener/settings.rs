@@ -39,7 +39,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// All pools that its clients may go to, without their fallbacks. Some may be there twice.
+    /// All pools that the listener's clients may go to, without their fallbacks. Some may be there
+    /// twice.
     pub fn pools(&self) -> impl Iterator<Item = &str> {
         let routes = self.routes.iter().flatten().map(|(_, pool)| pool);
         let rules = self.rules.iter().map(|rule| &rule.pool);
@@ -52,7 +53,7 @@ impl Settings {
         self.tls.as_ref()?.legacy_pool.as_deref()
     }
 
-    /// Whether it has a rule with this label in metrics, for this pool.
+    /// Whether the listener has a rule with this label in metrics, for this pool.
     pub fn has_rule(&self, label: &str, pool: &str) -> bool {
         self.rules.iter().any(|rule| rule.pool == pool && rule.label() == label)
             || label == relay::LEGACY_RULE && self.legacy_pool() == Some(pool)

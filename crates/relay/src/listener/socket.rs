@@ -13,7 +13,7 @@ use tidegate_runtime::local_addresses;
 pub struct BindError {
     /// The listener.
     pub listener: String,
-    /// Its address.
+    /// The address that could not be bound.
     pub addr: SocketAddr,
     /// The system's error.
     pub source: io::Error,

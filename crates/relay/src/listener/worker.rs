@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 /// The shared state of one worker.
 #[derive(Clone, Debug)]
 pub struct WorkerSlot {
-    /// Its connections.
+    /// The worker's connections.
     pub registry: Arc<ConnectionRegistry>,
-    /// Its clock.
+    /// The worker's clock.
     pub clock: WorkerClock,
 }
 

@@ -13,7 +13,8 @@ pub(crate) enum Backlog {
     /// No timer waits.
     #[default]
     Unmarked,
-    /// The first marker has been queued. It proves nothing, because an earlier wake-up may have taken its place.
+    /// A first marker has been queued. It does not show that all earlier events are fetched,
+    /// because it may have merged with the event of an earlier wake-up.
     Clearing,
     /// A marker was queued at this time.
     Marked(Instant),

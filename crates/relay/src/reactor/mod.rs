@@ -29,7 +29,7 @@ pub(crate) struct Reactor {
     wakeups: Mutex<Wakeups>,
     /// How long the connection that is polled now has waited for that. Only the event loop's thread uses it.
     lag_ms: AtomicU32,
-    /// Other work waits while it is polled.
+    /// Other work waits while the current connection is polled.
     is_busy: AtomicBool,
     /// `limits.handshakes_max`, as the last hello brought it.
     hellos_in_row: AtomicUsize,

@@ -8,7 +8,7 @@ const WRITE: u16 = 2;
 /// The end, a failure or urgent data was reported. There will be no further event for it, so after a short read there may still be
 /// something to read.
 const UNSURE: u16 = 4;
-/// The other side had sent something before it closed.
+/// The peer had sent something before it closed.
 const RECEIVED: u16 = 8;
 const FLAGS: u16 = 0xff;
 
@@ -72,7 +72,7 @@ impl SocketReadiness {
         self.0.store(self.0.load(Relaxed) | WRITE, Relaxed);
     }
 
-    /// The same for the next read.
+    /// Makes the next read call the kernel, whatever the kernel has reported.
     pub(crate) fn set_readable(&self) {
         self.0.store(self.0.load(Relaxed) | READ, Relaxed);
     }

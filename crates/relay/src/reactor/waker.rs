@@ -15,7 +15,7 @@ use tokio::time::Instant;
 #[derive(Clone, Debug)]
 pub(crate) struct Waker {
     pub(crate) reactor: Arc<Reactor>,
-    /// Identifies it in the event loop.
+    /// The key of the connection or task in the event loop.
     pub(crate) key: u32,
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct QueuedHello<'r> {
 }
 
 impl QueuedHello<'_> {
-    /// Waits until it may be answered. Cancel-safe.
+    /// Waits until the hello may be answered. Cancel-safe.
     pub(crate) async fn turn(&self) {
         let is_waiting = || self.reactor.hellos().contains(self.ticket);
         poll_fn(|_| if is_waiting() { Poll::Pending } else { Poll::Ready(()) }).await;

@@ -59,7 +59,7 @@ pub struct Wills {
     pub membership: Membership,
     pub(super) host: WillHost,
     pub(super) lookups: LookupQueue,
-    /// Those of its thread.
+    /// The tasks of the thread that keeps the held connections.
     pub(super) tasks: Tasks,
     pub(super) signals: WillSignals,
     to_members: mpsc::Sender<(SocketAddr, HolderMessage)>,
@@ -68,7 +68,7 @@ pub struct Wills {
 /// Each wakes one task.
 #[derive(Default)]
 pub(super) struct WillSignals {
-    /// There are doubtful holds.
+    /// Notified when holds have become doubtful, so that the members are asked for their clients.
     pub(super) doubted: Notify,
     /// The entries have changed.
     pub(super) for_watch: Notify,
@@ -102,13 +102,14 @@ struct HoldChannels {
 #[derive(Debug)]
 pub(super) struct ComebackRequest {
     pub(super) comeback: Comeback,
-    /// When its connection began.
+    /// When the comeback's connection began.
     pub(super) at: Instant,
     pub(super) reply: oneshot::Sender<Recognition>,
 }
 
 impl ComebackRequest {
-    /// Whether it is about a CONNECT that has gone on. A will that it caused now could follow the client.
+    /// Whether the request is about a CONNECT that has gone on. A will that it caused now could
+    /// follow the client.
     pub(super) fn is_outdated(&self) -> bool {
         self.comeback.stage == ComebackStage::Connecting && self.reply.is_closed()
     }
@@ -117,7 +118,7 @@ impl ComebackRequest {
 /// Where a comeback is from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ComebackSource {
-    /// Its connection is here, so it has not been on its way.
+    /// The client is connected to this process, so the report cannot have been delayed.
     Here,
     /// Another member, or the new process of an upgrade.
     OtherProcess,
@@ -128,11 +129,11 @@ pub(super) enum ComebackSource {
 /// The ends of holds that a comeback has caused.
 #[derive(Debug, Default)]
 pub struct PendingRelease {
-    /// As far as known.
+    /// What the holds know about the client, by the replies so far.
     pub recognition: Recognition,
     pending: Vec<oneshot::Receiver<Recognition>>,
     of_members: Vec<oneshot::Receiver<Recognition>>,
-    /// A member that may have a hold for it has not replied.
+    /// A member that may have a hold for the client has not replied.
     is_unanswered: bool,
 }
 
@@ -293,7 +294,8 @@ impl Wills {
         self.state.lock().table.admits(pool, now())
     }
 
-    /// The part of their rate that closes may use if they can wait.
+    /// The part of their rate that planned closes may use if they can wait. It falls while returns
+    /// are reported too late.
     pub fn hold_share(&self) -> f64 {
         self.state.lock().table.share.at(now())
     }
@@ -309,7 +311,7 @@ impl Wills {
         self.change(|state| state.table.add_move(job, id, connected_at, now()))
     }
 
-    /// What has become of such clients since the last call.
+    /// What has become of the clients that jobs have moved, since the last call.
     pub fn take_moves(&self) -> Vec<MoveOutcome> {
         self.state.lock().table.take_moves()
     }
@@ -338,7 +340,8 @@ impl Wills {
         };
         drop(self.report_here(comeback, at, ComebackSource::Here));
         for holder in self.holders.load().iter().filter(|holder| holder.is_concerned(&comeback)) {
-            // As in `report_to`.
+            // If the queue is full, the report is dropped. The holder asks for the client before it
+            // publishes a will.
             self.to_members.try_send((holder.addr, HolderMessage::Later(comeback, at))).ok();
         }
     }
@@ -358,7 +361,8 @@ impl Wills {
             if holder.is_responsive {
                 drop(self.report_to(holder, comeback, at));
             } else {
-                // A holder that stalls finds it in its socket.
+                // Nobody waits for an unresponsive holder. If it only stalls, it finds the report
+                // in its socket afterwards.
                 self.to_members.try_send((holder.addr, HolderMessage::Later(comeback, at))).ok();
             }
         }
@@ -374,7 +378,9 @@ impl Wills {
         *release = self.report_here(comeback, at, ComebackSource::Here);
         release.ended().await;
         for holder in self.holders.load_full().iter() {
-            // A holder that has not replied may have cancelled a will. If not, the last query of the right one finds the client.
+            // A topic cancels only one will, so stop at a holder that knew it, or that has not
+            // replied and may have. If the right holder is skipped, it finds the client when it
+            // asks the members before publishing the will.
             if release.recognition.is_known || release.is_unanswered {
                 break;
             }
@@ -430,7 +436,9 @@ impl Wills {
         }
         let (mut pending, mut endings) = (Vec::new(), Vec::new());
         let (effects, to_predecessor) = self.change(|state| {
-            // A refusal may be repeated for a long time, while the client's next attempt is accepted.
+            // A report from elsewhere may be outdated: a refusal may be repeated for a long time,
+            // while the client's next attempt is accepted. Only that of a waiting CONNECT is fresh,
+            // unless this process has stalled.
             let is_waiting = comeback.stage == ComebackStage::Connecting;
             let is_fresh =
                 source == ComebackSource::Here || is_waiting && !state.stall.has_stalled(now());
@@ -486,7 +494,7 @@ impl Wills {
         for number in open {
             self.end(number, HoldEnding::Will);
         }
-        // Dropping them locks the table.
+        // Dropping an exported will locks the table, so take them out of it first.
         let exported = std::mem::take(&mut self.state.lock().exported);
         drop(exported);
     }
@@ -501,7 +509,7 @@ impl Wills {
         self.state.lock().holds.len()
     }
 
-    /// The same for one pool.
+    /// The connections of one pool that this process holds, or is about to.
     pub fn held_in(&self, pool: &str) -> usize {
         self.state.lock().table.counts().get(pool).map_or(0, |counts| counts.held)
     }

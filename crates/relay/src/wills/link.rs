@@ -35,7 +35,7 @@ enum LinkMessage {
 
 /// One end of the link: a descriptor, or one of the simulation.
 pub trait LinkSocket: Send + 'static {
-    /// Runs on the thread that will read it.
+    /// Turns the socket into a stream. Call it on the thread that will read the stream.
     fn open(self) -> io::Result<impl AsyncRead + AsyncWrite + Send>;
 }
 

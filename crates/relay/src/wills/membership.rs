@@ -6,7 +6,8 @@ use tidegate_gossip::Cluster;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// See the module.
+/// The cluster in which the holds query other members. Queries wait while an upgrade leaves this
+/// process without one.
 #[derive(Debug, Default)]
 pub struct Membership(watch::Sender<MembershipState>);
 

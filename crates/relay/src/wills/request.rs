@@ -19,7 +19,7 @@ pub(super) enum WillRequest {
 }
 
 impl WillRequest {
-    /// `None`: it is about something else, or invalid.
+    /// Decodes a request. `None`: the text is about something else, or invalid.
     pub(super) fn decode(text: &str) -> Option<Self> {
         match text.split_once(' ')? {
             ("comebacks", list) => serde_json::from_str(list).ok().map(Self::Comebacks),
@@ -46,14 +46,15 @@ impl WillRequest {
     }
 }
 
-/// An entry of [`WillRequest::Connected`] that asks for [`FoundClient::Connection`]. No connection is that young, so 8d595452 ignores it.
+/// An entry of [`WillRequest::Connected`] that asks for [`FoundClient::Connection`]. No connection
+/// is that young, so a build of commit 8d595452 ignores it.
 pub(super) const WANTS_CONNECTIONS: (WillKey, u64) = (WillKey(NonZeroU64::MIN), 0);
 
 /// An entry of the reply to [`WillRequest::Connected`]. It is short, because there may be hundreds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(super) enum FoundClient {
-    /// From and to 8d595452: some connection has this id or topic.
+    /// From and to builds of commit 8d595452: some connection has this id or topic.
     Key(WillKey),
     /// The id or topic of a connection, its tenant, and its age in milliseconds.
     Connection(WillKey, Option<Tenant>, u64),
@@ -73,7 +74,7 @@ impl FoundClient {
         }
     }
 
-    /// The same connection, so much later.
+    /// This entry as it would be `ms` milliseconds later.
     pub(super) const fn older_by(self, ms: u64) -> Self {
         match self {
             Self::Key(_) => self,
@@ -104,7 +105,7 @@ impl AgedComeback {
         Self(comeback, age_ms(at))
     }
 
-    /// When its connection began, on this process's clock.
+    /// When the comeback's connection began, on this process's clock.
     pub(super) fn at(self) -> Instant {
         now().checked_sub(Duration::from_millis(self.1)).unwrap_or_else(now)
     }

@@ -20,7 +20,7 @@ use tidegate_wire::mqtt::Framer;
 /// A held will without its socket. Its fields are its format in the hand-over.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SealedWill {
-    /// The name of its pool.
+    /// The name of the client's pool.
     pub pool: String,
     /// The client's login.
     key: WillKey,
@@ -48,7 +48,7 @@ pub struct ExportedWill {
 }
 
 impl ExportedWill {
-    /// The other process has taken it.
+    /// Confirms that the other process has taken the will, so that no outcome is counted here.
     pub fn confirm(mut self) {
         self.ticket.outcome = None;
     }

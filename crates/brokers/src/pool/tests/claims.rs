@@ -4,7 +4,8 @@ use super::*;
 use tidegate_tier::members::timing::CLAIM_WAIT;
 use tokio::task::JoinSet;
 
-/// The other member has 50 connections on the first of two endpoints, and has answered claims up to this number.
+/// Gives the picker the record of another member, which has 50 connections on the first of two
+/// endpoints and has answered claims up to this number.
 fn receive(fixture: &Fixture, answered: u64) {
     let peer = PeerCounts {
         id: "b".into(),

@@ -42,7 +42,7 @@ impl AddressLists {
     }
 }
 
-/// One of the two lists.
+/// Which of a listener's two address lists is meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListKind {
     /// `allow_file`

@@ -48,7 +48,7 @@ pub struct RepeatOffenders {
 #[derive(Debug)]
 struct DroppedNetwork {
     network: Network,
-    /// Reviews since its last connection came through.
+    /// Reviews since the last connection from this network came through.
     quiet: u32,
 }
 

@@ -113,7 +113,7 @@ impl SilentDrop {
     }
 }
 
-/// Another process or accept loop may still use the socket.
+/// Removes the filter, because another process or accept loop may still use the socket.
 impl Drop for SilentDrop {
     fn drop(&mut self) {
         if self.repeat_offenders.dropped().len() > 0 {
