@@ -4,7 +4,8 @@ use std::sync::{LazyLock, OnceLock};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// `main` passes it in, so that a new commit does not rebuild this library.
+/// The commit of this build. `main` passes it in, so that a new commit does not rebuild this
+/// library.
 static COMMIT: OnceLock<&'static str> = OnceLock::new();
 
 /// Names the commit that the program was built from. Call it before anything else.
@@ -12,7 +13,7 @@ pub fn set_commit(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }
 
-/// The commit it was built from; empty if that is unknown.
+/// The commit the program was built from; empty if that is unknown.
 pub(crate) fn commit() -> &'static str {
     COMMIT.get().copied().unwrap_or_default()
 }

@@ -14,7 +14,7 @@ use tidegate_runtime::secret::Secret;
 pub(super) struct Rights {
     pub(super) reads: bool,
     pub(super) writes: bool,
-    /// It contains a valid token.
+    /// The request contains a valid token.
     pub(super) is_authenticated: bool,
 }
 

@@ -118,7 +118,8 @@ pub trait WalkingBackend: AdminBackend {
     /// What this instance knows that may be a problem.
     fn facts(&self) -> MemberFacts;
 
-    /// The same, but neither from a cache nor into it: a request that follows must not get older facts because of this call.
+    /// What this instance knows that may be a problem, read afresh and not cached: a request that
+    /// follows must not get older facts because of this call.
     fn fresh_facts(&self) -> MemberFacts {
         self.facts()
     }

@@ -36,7 +36,8 @@ pub(super) async fn refusal_for_ports(
     backend: &dyn AdminBackend,
     order: &OrderRequest<'_>,
 ) -> Option<ApiReply> {
-    // The query waits for a member that has stalled, and meanwhile the broker would be neither drained nor possible to undrain.
+    // Skip the query if no instance can lack ports. It waits for a member that has stalled, and
+    // meanwhile the broker would be neither drained nor possible to undrain.
     let connections = backend.pools().iter().map(|pool| pool.cluster_connections).sum();
     if order.force || !may_lack_ports(connections, LocalPorts::read().all) {
         return None;

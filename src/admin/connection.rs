@@ -123,8 +123,8 @@ impl AdminConnection {
         handlers::respond(api, admitted, &parts, self.peer).await
     }
 
-    /// An order has several steps, with waits between them. It runs in a task of its own, so that a requester who leaves cannot stop it
-    /// halfway.
+    /// Executes an order in a task of its own. An order has several steps, with waits between them,
+    /// and a requester who leaves must not stop it halfway.
     async fn execute_order(&self, parts: Parts, settings: Arc<AdminSettings>) -> ApiReply {
         let place = Arc::clone(&self.shared.orders).acquire_owned().await;
         let (api, peer) = (self.shared.api.clone(), self.peer);

@@ -26,7 +26,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest an incomplete request may take once half of the limit is in use.
 pub const BUSY_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A probe needs one connection, a browser opens six.
+/// The incomplete requests that one source may keep open. A probe needs one connection, a browser
+/// opens six.
 pub const UNFINISHED_PER_SOURCE: usize = 8;
 
 /// Identifies a connection. Never reused.
@@ -36,9 +37,9 @@ pub struct SlotId(u64);
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestState {
-    /// Its request is incomplete.
+    /// The connection's request is incomplete.
     Incomplete,
-    /// Its response was sent or is being sent.
+    /// The connection's response was sent or is being sent.
     Responded,
 }
 

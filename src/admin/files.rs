@@ -10,7 +10,8 @@ use tidegate_api::members::MemberResponse;
 use tidegate_tier::members::view::is_old_process;
 use tokio::time::{Instant, timeout_at};
 
-/// A request may take 5 s, of which the members have 1.5 s to confirm the `kick` itself.
+/// The longest wait for the members to load their files. A request may take 5 s, of which the
+/// members need 1.5 s to confirm the `kick` itself.
 const WAIT_MAX: Duration = Duration::from_millis(3200);
 
 /// Returns warnings about the files that are not in force.

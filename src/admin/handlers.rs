@@ -37,7 +37,7 @@ pub(super) struct AdmittedRequest<'p> {
     pub(super) is_authenticated: bool,
     /// The token allows orders.
     may_write: bool,
-    /// It changes something.
+    /// The request changes something.
     pub(super) is_order: bool,
 }
 

@@ -18,7 +18,8 @@ use tokio::sync::{Semaphore, mpsc};
 /// Requests that are served at a time. Further ones wait in the cluster's queue.
 const SERVED_MAX: usize = 128;
 
-/// Looks among them. Further ones get no reply, so that they never keep an order in that queue.
+/// How many of the requests served at a time may be read-only ones. Further ones get no reply, so
+/// that they never keep an order waiting in the cluster's queue.
 const LOOKS_MAX: usize = 64;
 
 pub(crate) async fn serve_members(cluster: &Cluster, api: &AdminApi, tasks: &Tasks) {

@@ -146,7 +146,8 @@ pub(super) fn log_and_describe(
     view
 }
 
-/// The operator's next step is usually to stop this host, or the next one.
+/// Warns of ports of the same host that the order has left out, because the operator's next step is
+/// usually to stop this host, or the next one.
 fn left_out_warning(others: &[KnownEndpoint], is_drain: bool) -> Option<String> {
     let host = others.first()?.endpoint.addr().ip();
     let others = others.iter().map(|KnownEndpoint { endpoint, pool, connections, .. }| {

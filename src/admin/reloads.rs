@@ -32,7 +32,7 @@ enum NoResult {
     TooOld,
     #[error("the instance was asked to reload and has not answered; see its log for the result")]
     Unconfirmed,
-    /// One of the first three, in the member's words.
+    /// The member's own description of why there is no result.
     #[error("{0}")]
     OfMember(String),
 }
@@ -112,7 +112,8 @@ pub(super) async fn reload_for_member(
     }
 }
 
-/// Halves the lists until the response fits. A refusal stays one.
+/// Encodes the result of a reload, and halves its lists until it fits. A refused reload still shows
+/// as refused.
 fn fitted(mut view: ReloadView, bytes_max: usize) -> String {
     const CUT: &str = "the rest is left out; see the log of the instance";
     let is_refused = !view.mistakes.is_empty();

@@ -51,7 +51,7 @@ impl AdminApi {
         Ok(api)
     }
 
-    /// Also returns what that thread runs.
+    /// Creates the API without its thread, and returns the future that the thread would run.
     pub(crate) fn new(backend: Arc<dyn WalkingBackend>) -> (Self, impl Future<Output = ()> + Send) {
         let (orders, order_queue) = mpsc::channel(QUEUED_MAX);
         let (looks, look_queue) = mpsc::channel(QUEUED_MAX);

@@ -125,7 +125,7 @@ impl Assembly {
         closer
     }
 
-    /// Without what concerns files: the caller adds that.
+    /// The backend of the admin API, without the parts that concern files, which the caller adds.
     pub(crate) fn backend(&self, tier: &Tier, closer: &Arc<Closer>) -> InstanceBackend {
         let name = &self.config.instance.name;
         InstanceBackend {

@@ -62,7 +62,7 @@ pub(crate) struct Control {
     pub(crate) old_process: Option<OldProcess>,
     pub(crate) gossip: Option<UdpSocket>,
     pub(crate) name_sockets: Vec<Arc<NameSocket>>,
-    /// They start to accept once there are pools.
+    /// The bound listeners, which start to accept once there are pools.
     pub(crate) prepared: PreparedListeners,
     pub(crate) listeners: ListenerSet,
     pub(crate) limits: ResourceLimits,

@@ -44,7 +44,7 @@ pub enum Signals {
     Handle {
         /// The configuration file.
         path: PathBuf,
-        /// Digest of its contents at the start.
+        /// Digest of the file's contents at the start.
         digest: u64,
         /// Installed before the file was read.
         handlers: SignalHandlers,

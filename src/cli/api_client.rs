@@ -207,7 +207,7 @@ impl Client {
         self.request(Method::GET, "/api/v1/problems")
     }
 
-    /// The same over all members.
+    /// `GET /api/v1/problems?tier`: the problems of all members.
     pub fn tier_problems(&self) -> Requested<ProblemsView> {
         self.request(Method::GET, "/api/v1/problems?tier")
     }

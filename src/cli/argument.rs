@@ -27,7 +27,7 @@ pub(super) enum ArgumentError {
     ZeroSetting { max: u32 },
 }
 
-/// Also reads a duration as the tables print it: `1 h 10 min`.
+/// Parses a duration, also as the tables print it: `1 h 10 min`.
 pub(super) fn span_of(text: &str) -> Result<Duration, ArgumentError> {
     let words: Vec<_> = text.split(' ').collect();
     let splits_number = words.windows(2).any(|pair| {

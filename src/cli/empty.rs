@@ -29,7 +29,7 @@ pub(super) type EmptyRequest<'a> = &'a dyn Fn() -> Result<OrderView, ClientError
 pub(super) struct MissingSessions {
     /// The command waits for these.
     pub(super) awaited: usize,
-    /// These, and those that it has given up on.
+    /// The clients in `awaited`, and those that the command has given up on.
     pub(super) at_risk: usize,
 }
 
@@ -54,7 +54,8 @@ fn is(member: &ClosingMemberView, state: MemberState) -> bool {
     member.state == state.label()
 }
 
-/// It does not know the query, but its counts arrive.
+/// Whether a member runs an earlier release: it does not know the query for jobs, but its counts
+/// arrive.
 fn has_earlier_release(member: &ClosingMemberView) -> bool {
     !member.reports_jobs && (is(member, MemberState::Alive) || is(member, MemberState::Leaving))
 }
@@ -159,7 +160,7 @@ impl EmptyWatch {
         self.last = view;
     }
 
-    /// Over all members.
+    /// The sessions that are missing, over all members.
     pub(super) fn sessions(&self) -> MissingSessions {
         MissingSessions {
             awaited: self.sessions.values().map(|sessions| sessions.awaited).sum(),

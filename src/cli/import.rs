@@ -31,7 +31,7 @@ pub(super) struct ImportArgs {
 pub struct Conversion {
     /// The configuration file and the lists that it needs.
     pub imported: ImportOutput,
-    /// Its settings and warnings, or its mistakes.
+    /// The settings and warnings of the result, or its mistakes.
     pub checked: Result<LoadedConfig, config::ConfigErrors>,
 }
 

@@ -25,13 +25,15 @@ use tidegate_tier::members::view::MemberState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// 10 s. With the probes that `init` writes, a broker is up at most 6 s after its start.
+/// Polls for brokers that are coming back: 10 s. With the probes that `init` writes, a broker is up
+/// at most 6 s after its start.
 const POLLS_MAX: u32 = 40;
 
-/// 15 s. Clients that reconnect at all do so within this time.
+/// Polls for the first closed clients to come back: 15 s. Clients that reconnect at all do so
+/// within this time.
 const FIRST_CLIENTS_POLLS_MAX: u32 = 60;
 
-/// 10 s, for a denied client to get a new token and try again.
+/// Polls for a denied client to get a new token and try again: 10 s.
 const RETRY_POLLS_MAX: u32 = 40;
 
 /// Polls in a row that lack an answer. They are few, because each can take until its deadline.

@@ -183,7 +183,7 @@ fn has_servers(reply: &Message, expected: &BTreeSet<Name>) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Of both families; never empty.
+/// The addresses of a name at one server, of both families; never empty.
 fn addresses(exchange: Exchange, server: SocketAddr, name: &Name) -> anyhow::Result<Vec<IpAddr>> {
     let replies = [RecordType::A, RecordType::AAAA].map(|kind| query(exchange, server, name, kind));
     let records = replies.iter().flatten().flat_map(|reply| &reply.answers);

@@ -65,16 +65,16 @@ pub(super) fn reload(args: &ReloadArgs, global: &AdminArgs) -> Result<(), CliErr
 #[serde(rename_all = "snake_case")]
 enum Outcome {
     Reloaded,
-    /// With `--check`: it would take its file.
+    /// With `--check`: the member would accept its file.
     Valid,
     Refused,
-    /// It is stopping, and needs no reload.
+    /// The member is stopping, and needs no reload.
     Leaving,
-    /// It was not asked to reload, because it does not answer.
+    /// The member was not asked to reload, because it does not answer.
     NoAnswer,
-    /// Its release can only be reloaded on its host.
+    /// The member's release can only be reloaded on its host.
     TooOld,
-    /// It may or may not have reloaded.
+    /// The member may or may not have reloaded.
     Failed,
     /// The reloads have stopped before its turn.
     NotTried,

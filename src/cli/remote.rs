@@ -278,7 +278,8 @@ pub(super) fn pools(args: &PoolsArgs, global: &AdminArgs) -> anyhow::Result<()> 
     })
 }
 
-/// The table is worth printing without them.
+/// Queries the tier's extra information about pools. Errors are ignored, because the table is worth
+/// printing without it.
 fn pool_extras(client: &Client) -> PoolExtras {
     fn fetch<T: DeserializeOwned + Default>(client: &Client, path: &str) -> T {
         client.get(path).ok().and_then(|json| T::deserialize(&json).ok()).unwrap_or_default()

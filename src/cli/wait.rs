@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 struct DrainState {
     /// Over the whole tier, in all pools of the order.
     connections: u64,
-    /// Whether it is drained in all of these pools that still have it.
+    /// Whether the endpoint is drained in all of these pools that still have it.
     is_drained: bool,
 }
 
@@ -59,7 +59,8 @@ struct DrainWait<'a> {
     /// For `empty`.
     request: Option<EmptyRequest<'a>>,
     watch: EmptyWatch,
-    /// Their connections to the endpoint are not in the count.
+    /// The pools that were removed and still have connections to the endpoint. Those connections
+    /// are not in the count.
     removed_pools: BTreeSet<String>,
     fewest: u64,
     /// When the number of connections has last fallen.

@@ -16,16 +16,16 @@ const CANDIDATES_MAX: usize = 100;
 /// One occurrence of a key or header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Occurrence {
-    /// Its key path: `pools.emqx.endpoints`.
+    /// The key path: `pools.emqx.endpoints`.
     pub(super) path: String,
-    /// Its byte offset.
+    /// The byte offset in the file.
     pub(super) offset: usize,
 }
 
 /// The positions of all headers and keys of a text.
 pub(super) struct KeyIndex<'t> {
     text: &'t str,
-    /// In their order.
+    /// The headers of the file, in their order.
     headers: Vec<Occurrence>,
     /// The offsets of each header, by its path.
     header_offsets: HashMap<String, Vec<usize>>,

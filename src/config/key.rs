@@ -27,7 +27,7 @@ pub enum ValueForm {
     Duration(Duration, Duration, bool),
     /// A size in bytes within these bounds.
     Size(u64, u64),
-    /// One of these words.
+    /// A word from this list.
     Words(Vec<String>),
     /// Text of this form, as a regular expression; empty: any.
     Text(&'static str),
@@ -37,7 +37,7 @@ pub enum ValueForm {
     Table,
     /// A table whose keys the operator chooses, with such values.
     Members(Box<Self>),
-    /// One of several forms.
+    /// A value in any of these forms.
     Either(Vec<Self>),
 }
 
@@ -60,7 +60,7 @@ pub enum KeyDefault {
     Default(String),
     /// Nothing, or what the text says. An example, as TOML.
     Example(&'static str),
-    /// It has to be written. An example, as TOML.
+    /// The key has to be written. An example, as TOML.
     Required(&'static str),
     /// A table: `true` if the defaults of its keys apply when it is absent.
     Table(bool),
@@ -71,11 +71,11 @@ pub enum KeyDefault {
 pub struct Declaration {
     /// `pools.NAME.health.interval`
     pub path: String,
-    /// What it takes.
+    /// What the key takes.
     pub form: ValueForm,
-    /// What applies when it is absent.
+    /// What applies when the key is absent.
     pub absent: KeyDefault,
-    /// What it does, and when to change it.
+    /// What the key does, and when to change it.
     pub text: &'static str,
     /// Whether the key can hold a secret, so that no message quotes its value.
     pub is_secret: bool,
@@ -180,7 +180,7 @@ impl<'k, T: 'k> ValueType<'k, T> {
         })
     }
 
-    /// The same, but an empty array is a mistake.
+    /// This type, with an empty array as a mistake. `what_to_write` is the advice for that.
     pub(super) fn non_empty(mut self, what_to_write: &'k str) -> Self {
         let read = move |value: &ConfigValue<'_>| match value.raw().as_array() {
             Some(items) if items.is_empty() => {
@@ -191,7 +191,7 @@ impl<'k, T: 'k> ValueType<'k, T> {
         Self { form: self.form, read: Box::new(read), show: self.show }
     }
 
-    /// The same, with a function that may replace a value which was read.
+    /// This type, with a function that may replace a value which was read.
     pub(super) fn map(mut self, replace: impl Fn(&ConfigValue<'_>, T) -> T + 'k) -> Self {
         let read = move |value: &ConfigValue<'_>| Some(replace(value, (self.read)(value)?));
         Self { form: self.form, read: Box::new(read), show: self.show }
@@ -370,7 +370,7 @@ where
     ValueType::shown(form, read, move |size| format_size(bytes(*size)))
 }
 
-/// One of a few words.
+/// A value that is one of a few words, each with its meaning.
 pub(super) fn word<'k, T: Copy + PartialEq>(words: &'k [(&'k str, T)]) -> ValueType<'k, T> {
     let known = words.iter().map(|(word, _)| (*word).to_owned()).collect();
     let read = move |value: &ConfigValue<'_>| {

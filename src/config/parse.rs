@@ -112,7 +112,7 @@ pub(super) fn address(value: &ConfigValue<'_>) -> Option<SocketAddr> {
     }
 }
 
-/// Whether it is a multicast or broadcast address, which TCP cannot use.
+/// Whether `ip` is a multicast or broadcast address, which TCP cannot use.
 pub(super) fn is_multicast_or_broadcast(ip: IpAddr) -> bool {
     ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST)
 }
@@ -131,12 +131,13 @@ pub(super) fn readable_file(value: &ConfigValue<'_>) -> Option<PathBuf> {
     file_content(value).map(|(path, _)| path)
 }
 
-/// The same for a list, which may be long.
+/// The path of a readable list, relative to the folder of the configuration file. A list may be
+/// longer than other files.
 pub(super) fn readable_list(value: &ConfigValue<'_>) -> Option<PathBuf> {
     read_with(value, |env, path| env.read_long(path)).map(|(path, _)| path)
 }
 
-/// The same for a file that other users should not read.
+/// The path of a readable file that other users should not read. Warns if they can.
 pub(super) fn private_file(value: &ConfigValue<'_>) -> Option<PathBuf> {
     value.set_secrecy(Secrecy::File);
     let path = readable_file(value)?;
@@ -179,7 +180,8 @@ pub(super) fn secret_file(value: &ConfigValue<'_>) -> Option<Secret> {
     secret_with_path(value).map(|(_, secret)| secret)
 }
 
-/// The same for a file that is read again while the instance runs.
+/// The path and the secret of a file that holds one, for a secret that is read again while the
+/// instance runs.
 pub(super) fn secret_with_path(value: &ConfigValue<'_>) -> Option<(PathBuf, Secret)> {
     let (path, text) = secret_text(value)?;
     match Secret::from_text(&text) {

@@ -113,7 +113,7 @@ pub struct AdminSettings {
 /// A token of the admin API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdminToken {
-    /// Its file, which is read again when it changes.
+    /// The token's file, which is read again when it changes.
     pub file: PathBuf,
     /// The token.
     pub secret: Secret,

@@ -75,7 +75,8 @@ impl<'a> ConfigTable<'a> {
         read(&self.look_up(key)?)
     }
 
-    /// Apart from `get`, which is compiled again for each reader.
+    /// Finds the value of a key. This is separate from `get`, which is compiled again for each
+    /// reader.
     fn look_up(&self, key: &'static str) -> Option<ConfigValue<'a>> {
         let pattern = join(&self.pattern, key);
         self.context.record_known(&pattern);
@@ -123,7 +124,7 @@ impl<'a> ConfigTable<'a> {
         self.get(name, |value| value.table(|table| self.read_nested(name, table, read)))
     }
 
-    /// The same table as if nothing were written in it.
+    /// Reads this table as if nothing were written in it.
     pub(super) fn with_defaults<T>(&self, read: impl FnOnce(&Self) -> T) -> T {
         let (path, pattern) = (self.path.clone(), self.pattern.clone());
         Self::read(self.context, path, pattern, None, read)
@@ -147,7 +148,7 @@ impl<'a> ConfigTable<'a> {
         self.shown.borrow_mut().insert(key.to_owned(), value);
     }
 
-    /// The same for a default: it only applies if nothing is shown yet.
+    /// Sets what the API shows of a key, unless a value is shown already.
     pub(super) fn show_default(&self, key: &str, value: impl Serialize) {
         if self.shown.borrow().get(key).is_none_or(Json::is_null) {
             self.show(key, value);

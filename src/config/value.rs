@@ -245,7 +245,7 @@ impl<'a> ConfigValue<'a> {
     }
 }
 
-/// Whether it is an array of tables, as `[[NAME]]` creates.
+/// Whether the value is an array of tables, as `[[NAME]]` creates.
 fn is_list_of_tables(raw: &DeValue<'_>) -> bool {
     let items = raw.as_array().into_iter().flatten();
     let mut items = items.map(|item| item.get_ref().is_table()).peekable();

@@ -14,7 +14,7 @@ pub(super) enum VariableError {
     /// `${` without a name and `}`.
     #[error("${{ without a name and }}; write ${{NAME}}, or $${{ where a plain ${{ is meant")]
     Malformed,
-    /// The variables make it longer than the whole file may be.
+    /// The variables make the value longer than the whole file may be.
     #[error("larger than {} with its variables", format_size(FILE_BYTES_MAX))]
     TooLarge,
 }

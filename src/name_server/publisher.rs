@@ -260,7 +260,8 @@ fn served(
     Arc::new(ServedZone { zone, replies_per_second: settings.replies_per_second })
 }
 
-/// Other changes of the answer follow from events that have their own log lines, or are too frequent.
+/// Logs changes in whether a member's ports can be reached. Other changes of the answer follow from
+/// events that have their own log lines, or are too frequent.
 fn log_unreachable(before: Option<&NameAnswer>, answer: &NameAnswer) {
     for entry in &answer.0 {
         let mut former = before.iter().flat_map(|before| &before.0);
@@ -284,7 +285,7 @@ mod tests {
     use super::*;
     use tidegate_tier::name::answer::Fitness;
 
-    /// Its public address is 203.0.113.5.
+    /// The configuration of an instance whose public address is 203.0.113.5.
     fn instance(name: &str) -> Config {
         let text = r#"
             name_server = { zone = "mqtt.example", addresses = ["127.0.0.1"], name_servers = ["lb-1.example"] }

@@ -101,7 +101,7 @@ impl Lifecycle {
         others_serve: impl Fn() -> bool,
     ) {
         let grace_ends = Instant::now() + settings.grace;
-        // As in `close_remaining`.
+        // Connections that the kernel has just accepted are not counted yet.
         sleep(POLL_INTERVAL * 2).await;
         let mut job = None;
         while self.is_needed(others_serve()) {

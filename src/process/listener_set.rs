@@ -26,10 +26,10 @@ use tokio_util::sync::CancellationToken;
 /// Why a listener cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenerError {
-    /// Its address cannot be bound.
+    /// The listener's address cannot be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// Its TLS files cannot be used.
+    /// The listener's TLS files cannot be used.
     #[error("listener {listener}: tls")]
     Certificate {
         /// The listener's name.
@@ -37,7 +37,7 @@ pub enum ListenerError {
         /// The errors in the files.
         source: CertificateError,
     },
-    /// Its address lists cannot be used.
+    /// The listener's address lists cannot be used.
     #[error("listener {listener}")]
     List {
         /// The listener's name.

@@ -18,7 +18,7 @@ pub(crate) struct ActiveConfig {
     pub(crate) fingerprint: String,
     /// Digest of the file's contents; `None`: there is no file.
     pub(crate) digest: Option<u64>,
-    /// When it was read.
+    /// When the configuration was read.
     pub(crate) since: Instant,
 }
 

@@ -96,7 +96,7 @@ impl Builder<'_> {
         self.of_pool(&rule.pool, PoolRoute { rule: Some(rule), ..PoolRoute::default() })
     }
 
-    /// The same listener as if it passed TLS through.
+    /// The contexts for `tls.legacy_pool`, which treat this listener as if it passed TLS through.
     fn legacy(&self, pool: &str) -> Vec<Arc<ListenerContext>> {
         let mut settings = self.settings.clone();
         (settings.protocol, settings.routes) = (ListenerProtocol::Tcp, Some(Vec::new()));

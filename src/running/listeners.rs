@@ -60,7 +60,7 @@ struct RemovedListener {
     name: String,
     at: Instant,
     access_list: Weak<AccessList>,
-    /// Set if its own revocation lists still close its clients.
+    /// Set if the listener's own revocation lists still close its clients.
     tls: Option<(Weak<Store>, Arc<ServerSettings>)>,
 }
 

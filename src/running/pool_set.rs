@@ -56,12 +56,12 @@ impl Pools {
 }
 
 impl PoolSet {
-    /// For short use: do not hold it over an `.await`.
+    /// The current pools, for short use: do not hold the result over an `.await`.
     pub(crate) fn load(&self) -> Guard<Arc<Pools>> {
         self.pools.load()
     }
 
-    /// The same, to keep.
+    /// The current pools, as a snapshot that may be kept.
     pub(crate) fn now(&self) -> Arc<Pools> {
         self.pools.load_full()
     }
@@ -83,7 +83,7 @@ impl PoolSet {
         &self.jobs
     }
 
-    /// The same for what this instance publishes for the tier's name.
+    /// What this instance publishes for the tier's name, which travels in the records of the pools.
     pub(crate) const fn name(&self) -> &Arc<NameExchange> {
         &self.name
     }

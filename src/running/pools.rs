@@ -33,7 +33,7 @@ pub(crate) struct RunningPool {
     pub(crate) settings: Arc<PoolConfig>,
     /// Equal on all members that choose among the same brokers by the same rules.
     pub(crate) fingerprint: u64,
-    /// The same for the pool's listeners.
+    /// The fingerprint of the pool's listeners, equal on all members that configure them alike.
     pub(crate) listeners: u64,
     pub(crate) discovery: watch::Sender<Status>,
     pub(crate) probes: Arc<health::ProbeStats>,
@@ -60,9 +60,9 @@ pub(crate) struct PoolDependencies {
     pub(crate) resolver: SharedResolver,
     pub(crate) own: OwnSockets,
     pub(crate) active_config: ConfigReceiver,
-    /// `None` outside the simulation.
+    /// Takes the place of the network for health checks. `None` outside the simulation.
     pub(crate) prober: Option<health::VirtualProber>,
-    /// The same for the routing probe.
+    /// Takes the place of the network for the routing probe. `None` outside the simulation.
     pub(crate) dialer: Option<health::VirtualDialer>,
     pub(crate) tasks: Tasks,
 }
@@ -82,7 +82,8 @@ impl RunningPool {
         RoutingFinding::of_split(&snapshot, count, now(), wall_time())
     }
 
-    /// The same, if the clients of this broker miss messages for it.
+    /// The sentence about a split cluster, if the clients of this broker miss messages because of
+    /// it.
     pub(crate) fn split_at(&self, broker: EndpointId) -> Option<String> {
         let routing = Arc::clone(&self.pool.snapshot().borrow().routing);
         routing.split.as_ref()?.apart.iter().find(|group| group.contains(&broker))?;

@@ -19,7 +19,8 @@ const REQUESTS_MAX: usize = 256;
 pub(crate) enum FileFault {
     UnusableToken,
     UnusableBrokerTls,
-    /// A failed download looks the same, and opens the listener.
+    /// A `deny_file` has become empty. A failed download looks the same, and opens the listener to
+    /// all addresses.
     EmptiedDenyFile,
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct MetricHistory(Mutex<HistoryState>);
 struct HistoryState {
     /// Steps written so far.
     steps: usize,
-    /// When the last of them ended.
+    /// When the last step ended.
     at: Instant,
     instance: PointRing<InstancePoint>,
     endpoints: Vec<EndpointTrack>,
@@ -51,7 +51,7 @@ struct EndpointTrack {
     pool: String,
     endpoint: EndpointId,
     ring: PointRing<EndpointPoint>,
-    /// The last step in which the pool had it.
+    /// The last step in which the pool had the broker.
     last: usize,
     counted: EndpointCounts,
 }

@@ -24,9 +24,9 @@ pub(crate) struct InstancePoint {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EndpointPoint {
     pub(crate) steps: u32,
-    /// Of the whole tier.
+    /// The broker's connections from the whole tier.
     pub(crate) connections: u32,
-    /// Clients that it answered.
+    /// Clients that the broker answered.
     pub(crate) connects: u32,
     pub(crate) failures: u32,
     pub(crate) latency: ConnackLatency,

@@ -48,7 +48,7 @@ impl Baseline {
         Self { closed, pools: BTreeMap::new() }
     }
 
-    /// What a broker has done since then.
+    /// What a broker has done since this baseline was read.
     pub(crate) fn added(&self, pool: &str, report: &EndpointReport) -> EndpointCounts {
         let before = self.pools.get(pool).and_then(|pool| pool.get(&report.view.id()));
         EndpointCounts::of(report).since(&before.copied().unwrap_or_default())

@@ -23,7 +23,7 @@ pub(crate) trait Point: Copy + Default {
     /// Serializes the point as numbers, for another process.
     fn write(&self, write: &mut impl FnMut(u64));
 
-    /// The reverse. `None`: the numbers have ended.
+    /// Reads a point back from the numbers that it was written as. `None`: the numbers have ended.
     fn read(read: &mut impl FnMut() -> Option<u64>) -> Option<Self>;
 }
 
@@ -69,7 +69,7 @@ impl<P: Point> PointRing<P> {
         self.fine.iter().chain(&self.coarse)
     }
 
-    /// The same, to be written.
+    /// All points, fine ones first, to be written.
     pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut P> {
         self.fine.iter_mut().chain(&mut self.coarse)
     }
@@ -78,11 +78,11 @@ impl<P: Point> PointRing<P> {
 /// The part of a ring that is read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
-    /// The step after its last point.
+    /// The step after the window's last point.
     pub(crate) end: usize,
     /// The points of the result.
     pub(crate) count: usize,
-    /// The points of the ring in each of them.
+    /// How many points of the ring are merged into each point of the result.
     pub(crate) group: usize,
     /// Which resolution.
     pub(crate) is_fine: bool,

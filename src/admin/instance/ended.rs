@@ -40,7 +40,7 @@ struct ClientEnd {
     ago: Duration,
     /// A broker has served this client before it was refused.
     was_served: bool,
-    /// How all of its attempts failed, if they failed alike.
+    /// How all of the client's attempts failed, if they failed alike.
     failure: Option<ConnectFailure>,
 }
 

@@ -288,7 +288,9 @@ fn client_failures(since: Instant, last: ConnectFailure) -> ClientFailures {
     }
 }
 
-/// Only a client's answer ends a broker's silence, and no client may come. The problem ends with its evidence.
+/// Whether a broker is silent, and clients wait there or did so recently. Only an answer to a
+/// client ends a silence, and no client may come, so without recent evidence the problem would
+/// never end.
 fn leaves_clients_waiting(report: &EndpointReport) -> bool {
     let is_recent = |sent_at| now() < sent_at + SILENT_AFTER + RECENT;
     report.view.is_silent

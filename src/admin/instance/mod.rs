@@ -401,7 +401,7 @@ impl AdminBackend for InstanceBackend {
 
 impl WalkingBackend for InstanceBackend {
     fn facts(&self) -> MemberFacts {
-        /// Ten open pages cost as much as one.
+        /// How long the facts are cached, so that ten open pages cost as much as one.
         const CACHE_TTL: Duration = Duration::from_secs(1);
         let mut last = self.facts.lock();
         match &*last {

@@ -9,7 +9,7 @@ use tidegate_tier::balance::Eligibility;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::ports::room::{PortUsage, port_shortage};
 
-/// So many fit into a reply to another member, beside the jobs.
+/// The most shortages that are listed. They fit into a reply to another member, beside the jobs.
 const LISTED_MAX: usize = 128;
 
 /// `jobs` are those of this instance. The clients that they have yet to move need ports, too.

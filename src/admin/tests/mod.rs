@@ -57,7 +57,7 @@ struct FakeBackend {
     metrics: Metrics,
     /// The calls of `clients` and `kick`, in order.
     walks: Mutex<Vec<&'static str>>,
-    /// Such a call does not return while a test holds this.
+    /// A call of `clients` or `kick` does not return while a test holds this lock.
     gate: Mutex<()>,
 }
 

@@ -17,7 +17,7 @@ impl NewFile {
         Self { name: name.to_owned(), content, mode: 0o644 }
     }
 
-    /// Only its owner can read it, from the first byte on.
+    /// A file that only its owner can read, from the first byte on.
     pub(super) fn secret(name: &str, content: String) -> Self {
         Self { name: name.to_owned(), content, mode: 0o600 }
     }

@@ -72,7 +72,8 @@ pub(super) fn init(args: &InitArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Compose runs this at each start, in an image that has no shell to look for the files first.
+/// Writes the secrets, unless they exist. Compose runs this at each start, in an image that has no
+/// shell to look for the files first.
 fn init_secrets(args: &InitArgs) -> Result<(), CliError> {
     let files = secrets(args)?;
     let names = files.iter().map(NewFile::name).collect::<Vec<_>>().join(", ");

@@ -51,9 +51,9 @@ pub(super) const PORT_OFFSET_MAX: u16 = u16::MAX - PortUse::Admin.default_port()
 
 #[derive(Debug)]
 pub(super) struct PlannedInstance {
-    /// `None`: it is the only one, and has the name of its host.
+    /// The instance's name. `None`: it is the only one, and has the name of its host.
     pub(super) name: Option<String>,
-    /// Where members, operators and the first client reach it.
+    /// Where members, operators and the first client reach the instance.
     pub(super) host: HostAddress,
 }
 

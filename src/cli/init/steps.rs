@@ -21,7 +21,7 @@ pub(super) struct FolderNames {
     here: String,
     /// From any working directory.
     absolute: String,
-    /// Its copy, from the home directory on another host.
+    /// The path of the folder's copy, from the home directory on another host.
     copy: String,
 }
 

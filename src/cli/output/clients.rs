@@ -111,7 +111,7 @@ fn rest_hint(response: &ClientsView) -> &'static str {
 /// The close reasons whose remedy a response has given.
 type Explained = BTreeSet<&'static str>;
 
-/// Empty if the response has it already.
+/// The remedy for a close reason. Empty if the output has explained that reason already.
 fn remedy_once(reason: CloseReason, explained: &mut Explained) -> &'static str {
     if explained.insert(reason.label()) { reason.remedy() } else { "" }
 }

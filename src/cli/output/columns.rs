@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 /// Which columns are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Width {
-    /// Those that fit a terminal of 80 columns, unless names and addresses are long.
+    /// The columns that fit a terminal of 80 characters, unless names and addresses are long.
     Narrow,
-    /// All.
+    /// All columns.
     Wide,
 }
 

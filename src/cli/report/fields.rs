@@ -14,7 +14,7 @@ const EVENT_BYTES: usize = 8192;
 /// What a string field contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FieldContent {
-    /// One of a fixed set: a state, a close reason.
+    /// A word from a fixed set: a state, a close reason.
     Word,
     /// Words of the program with names in between.
     Text,

@@ -61,7 +61,7 @@ impl Vocabulary {
         Self { words: words.collect(), keys: keys.collect() }
     }
 
-    /// Whether it is a word of the program, in capitals or not, or a key of the configuration.
+    /// Whether `word` is a word of the program, in capitals or not, or a key of the configuration.
     pub(super) fn has(&self, word: &str) -> bool {
         self.words.contains(word.to_lowercase().as_str())
             || word.contains('.') && self.has_key(word)

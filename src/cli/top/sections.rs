@@ -54,7 +54,7 @@ impl TopSection {
     }
 }
 
-/// Of the state of an endpoint or a member. States of later releases are warnings.
+/// The tone for the state of an endpoint or a member. States of later releases are warnings.
 fn tone(state: &impl Display) -> Tone {
     match state.to_string().as_str() {
         "up" | "alive" => Tone::Good,
@@ -138,7 +138,7 @@ fn guessed_problems(responses: &TopResponses) -> Vec<ProblemView> {
     found
 }
 
-/// Those that do not take clients come first.
+/// The table of brokers, in which those that do not take clients come first.
 fn brokers(responses: &TopResponses) -> TopTable {
     let mut table = TopTable::new([
         ("POOL", 4),

@@ -10,7 +10,8 @@ use tidegate_relay::listener::LimitSettings;
 use tidegate_relay::relay;
 use tidegate_runtime::units::format_duration;
 
-/// The Debian packages wrote these as the defaults, so they show no wish of an operator.
+/// The former default of `connack_timeout`. The Debian packages wrote it into the file, so it shows
+/// no wish of an operator.
 const CONNACK_TIMEOUT: Duration = Duration::from_secs(5);
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -293,7 +293,7 @@ fn path_or_empty(value: &ConfigValue<'_>) -> Option<String> {
     if value.raw().as_str() == Some("") { Some(String::new()) } else { path(value) }
 }
 
-/// Whether it is valid in a request line without escaping.
+/// Whether the text is a path that is valid in a request line without escaping.
 pub(super) fn is_path(text: &str) -> bool {
     text.starts_with('/') && text.chars().all(|c| c.is_ascii_graphic() && c != '#')
 }

@@ -103,10 +103,10 @@ pub(crate) struct InheritedState {
     pub(crate) passes_wills: bool,
     /// The old process serves the link for held wills.
     pub(crate) links_wills: bool,
-    /// The other members in the tier's name. `None`: the old process does not know them.
+    /// The members beside this one in the tier's name. `None`: the old process does not know them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name_members: Option<Vec<InheritedMember>>,
-    /// The other members that count.
+    /// The addresses of the other members that count.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) members: Vec<SocketAddr>,
 }

@@ -42,9 +42,10 @@ pub(crate) struct InheritedSockets(Vec<(SocketInfo, OwnedFd)>);
 #[derive(Debug)]
 pub(crate) struct OldProcess {
     channel: HandoverChannel,
-    /// Where it listens for new processes.
+    /// Where the old process listens for new processes.
     path: PathBuf,
-    /// It reports positions in packets and frames, and needs to know whether this process can read them.
+    /// The old process reports positions in packets and frames, and needs to know whether this
+    /// process can read them.
     sends_positions: bool,
     passes_wills: bool,
     /// This end of the link for held wills, until it is used.
@@ -54,13 +55,13 @@ pub(crate) struct OldProcess {
 /// What the old process does after the takeover.
 #[derive(Debug)]
 pub(crate) enum OldProcessEvent {
-    /// It passes on these connections.
+    /// The old process passes on these connections.
     Connections(Vec<(ConnectionState, Sockets)>),
-    /// It passes on these held wills.
+    /// The old process passes on these held wills.
     Wills(Vec<(SealedWill, OwnedFd)>),
-    /// It may be alive, and keeps its connections.
+    /// The old process may be alive, and keeps its connections.
     Keeps,
-    /// It has ended.
+    /// The old process has ended.
     Ends,
 }
 

@@ -37,10 +37,10 @@ pub(crate) struct OutgoingSockets(Vec<(SocketInfo, OwnedFd)>);
 #[derive(Debug)]
 pub(crate) struct NewProcess {
     channel: HandoverChannel,
-    /// The layout of positions that it reads; 0: none.
+    /// The layout of positions that the new process reads; 0: none.
     position_layout: u32,
     pub(crate) takes_wills: bool,
-    /// `None`: it is of an earlier release.
+    /// The link for held wills. `None`: the new process is of an earlier release.
     pub(crate) link: Option<SuccessorLink>,
 }
 
@@ -233,8 +233,9 @@ impl NewProcess {
         (None, None)
     }
 
-    /// The new process may be about to confirm. After this, either the confirmation was read here, or the new process gets an error when
-    /// it sends it.
+    /// Looks for a confirmation after a timeout, because the new process may be about to send one.
+    /// After this, either the confirmation was read here, or the new process gets an error when it
+    /// sends it.
     fn late_confirmation(&mut self) -> Option<Vec<usize>> {
         match self.channel.shutdown_read().and_then(|()| self.channel.recv()) {
             Ok(HandoverMessage::Taken(refused)) => Some(refused),

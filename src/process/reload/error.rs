@@ -14,7 +14,7 @@ use tidegate_runtime::error_chain::Chain;
 pub(super) enum ReloadError {
     /// The file has mistakes.
     Config(ConfigErrors),
-    /// These changes need a restart.
+    /// The file has changes that need a restart.
     Restart(Vec<ChangeView>),
     Listeners(Vec<ListenerError>),
     AdminBind(AdminBindError),

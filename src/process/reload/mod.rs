@@ -177,10 +177,10 @@ impl Reloader {
             dns,
             // `access` is in the listeners' settings.
             log: LogSettings { level, format, access: _ },
-            // `ResourceLimits::change`, `Self::change_pools`
+            // Applied by `ResourceLimits::change` and `Self::change_pools`.
             limits: _,
             pools: _,
-            // `ListenerSet::commit`, as at the start
+            // Applied by `ListenerSet::commit`, as at the start.
             listeners: _,
             tls: _,
             bans: _,
@@ -195,7 +195,7 @@ impl Reloader {
                     handover_drain: _,
                     // In the pools' settings.
                     zone: _,
-                    // `FIXED`
+                    // These need a restart, and are listed in `transaction::FIXED`.
                     name: _,
                     workers: _,
                     state_dir: _,

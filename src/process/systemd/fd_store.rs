@@ -20,7 +20,7 @@ pub(crate) struct FdStore {
     is_ours: bool,
     /// Addresses of the sockets that this process has stored.
     stored: Vec<SocketAddr>,
-    /// The same for earlier processes.
+    /// Addresses of the sockets that earlier processes have stored.
     former: Vec<SocketAddr>,
 }
 

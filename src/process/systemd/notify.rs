@@ -53,7 +53,8 @@ async fn while_responsive(thread: &Tasks, pause: Duration, notify: impl Fn()) {
     }
 }
 
-/// At least 10 ms, so that a wrong `WATCHDOG_USEC` does not keep a core busy.
+/// The time between two notifications of the watchdog: half of its limit, but at least 10 ms, so
+/// that a wrong `WATCHDOG_USEC` does not keep a core busy.
 fn pause(limit: Duration) -> Duration {
     (limit / 2).max(Duration::from_millis(10))
 }

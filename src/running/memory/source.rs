@@ -41,7 +41,7 @@ pub(super) fn read_text(path: &Path) -> Option<String> {
 }
 
 impl MemoryObstacle {
-    /// The one that an instance on this host would log for a size.
+    /// The obstacle that an instance on this host would log if `limits.memory` is a size.
     pub(crate) fn of_size(configured: MemoryMax) -> Option<Self> {
         MemorySource::find(read_text).replacement(configured)
     }
