@@ -61,7 +61,8 @@ pub struct BannedView {
     /// The connections of the tier that a ban closes; none for an unban.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub connections: Option<u64>,
-    /// The same for each member. Earlier releases close theirs without an answer.
+    /// The connections that a ban closes on each member. Earlier releases close theirs without an
+    /// answer.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub members: Vec<MemberCountView>,
     /// What the operator should know about the ban.
@@ -97,10 +98,10 @@ pub enum BanError {
     /// The range is too large to be intended.
     #[error("{0} is more than a ban may be, /8 of IPv4 or /16 of IPv6; deny_file takes any range")]
     TooWide(Network),
-    /// There is no ban to lift.
+    /// The network has no ban to lift.
     #[error("{0} is not banned")]
     NotBanned(Network),
-    /// There is no ban to lift, but one of a larger network applies.
+    /// The first network has no ban to lift, but a ban of the second, larger one applies to it.
     #[error("{0} itself is not banned, but {1}, which contains it, is; lift that ban")]
     Within(Network, Network),
     /// The limit of bans is reached.

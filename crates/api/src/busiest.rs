@@ -20,9 +20,9 @@ pub struct BusiestView {
     /// Connections that ended or were refused in the last ten minutes, at least.
     #[cfg_attr(test, schemars(range(min = 1)))]
     pub connects: u64,
-    /// Those of them that got no broker.
+    /// The connections among `connects` that got no broker.
     pub refused: u64,
-    /// Their application bytes, both directions together.
+    /// The application bytes of the connections in `connects`, both directions together.
     pub bytes: u64,
     /// How the last one ended, as in the access log.
     pub last_reason: String,

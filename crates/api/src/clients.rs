@@ -157,7 +157,7 @@ pub struct ClientView {
     pub instance: String,
     /// Empty before its CONNECT, and when the broker assigns the client id.
     pub client_id: String,
-    /// Its source address.
+    /// The client's source address.
     pub address: Lenient<SocketAddr>,
     /// The user name of its CONNECT.
     pub user: Option<String>,
@@ -169,8 +169,9 @@ pub struct ClientView {
     pub protocol: Option<Cow<'static, str>>,
     /// "kept" if its session outlives the connection, else "clean".
     pub session: Option<Cow<'static, str>>,
-    /// Its will: "none", "immediate" if the broker publishes it as soon as the connection is lost, else "delayed". "unknown" for a
-    /// connection that was taken over from an earlier release.
+    /// The client's will: "none", "immediate" if the broker publishes it as soon as the connection
+    /// is lost, else "delayed". "unknown" for a connection that was taken over from an earlier
+    /// release.
     pub will: Option<Cow<'static, str>>,
     /// "TLSv1.3", or none.
     pub tls: Option<Cow<'static, str>>,
@@ -209,8 +210,8 @@ pub struct ClientView {
     pub keep_alive_s: u16,
     /// Another client that uses the same client id, so that the broker disconnects each in turn.
     pub rival: Option<String>,
-    /// Its broker does not exchange messages with other brokers: which, and since when. Only in the response for one client id, address or
-    /// range.
+    /// Set if the client's broker does not exchange messages with other brokers: which, and since
+    /// when. Only in the response for one client id, address or range.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub split: Option<String>,
     /// How it ended; none while it is open.

@@ -25,7 +25,7 @@ pub struct JobView {
     pub phase: String,
     /// Why it is paused.
     pub why: Option<String>,
-    /// It closes only a few clients until those have got in again.
+    /// The job closes only a few clients until those have got in again.
     pub awaits_first_clients: bool,
     /// In a job that can pause: how many of the last 64 clients that came back have failed.
     pub unserved: usize,
@@ -57,13 +57,14 @@ pub struct SessionsView {
     pub instance: String,
     /// The broker.
     pub endpoint: Lenient<EndpointId>,
-    /// Those with kept sessions that were closed less than `goodbye.hold` ago.
+    /// Clients with kept sessions that were closed less than `goodbye.hold` ago, and are not back.
     pub awaited: usize,
-    /// The others with kept sessions, for ten minutes.
+    /// Clients with kept sessions that are not back after `goodbye.hold`. They are counted for ten
+    /// minutes.
     pub overdue: usize,
     /// All that have not tried to connect again, until 5 s after the last close.
     pub returning: usize,
-    /// Those whose next login was denied.
+    /// Closed clients whose next login was denied.
     pub denied: usize,
 }
 
@@ -72,15 +73,15 @@ pub struct SessionsView {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ClosingMemberView {
-    /// Its name.
+    /// The member's name.
     pub member: String,
-    /// Its state, as in the list of members.
+    /// The member's state, as in the list of members.
     pub state: String,
-    /// Its jobs are in the response.
+    /// The member's jobs are in the response.
     pub answered: bool,
     /// Some of them were left out.
     pub is_cut: bool,
-    /// It is known to have a release that answers this query.
+    /// The member is known to have a release that answers this query.
     pub reports_jobs: bool,
     /// The drained brokers to which it has connections, or had when it fell silent.
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
@@ -100,7 +101,7 @@ pub struct PortShortageView {
     pub endpoint: Lenient<EndpointId>,
     /// The instance's connections to this broker, and to those that are being emptied.
     pub needed: u64,
-    /// Its free ports to the other brokers that take clients.
+    /// The instance's free ports to the other brokers that take clients.
     pub free: u64,
 }
 

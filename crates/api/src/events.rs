@@ -40,9 +40,9 @@ pub struct EventView {
 /// The events that are requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventQuery {
-    /// Those with a greater number.
+    /// Only events with a greater number than this.
     pub after: u64,
-    /// Those since this time, in Unix milliseconds.
+    /// Only events since this time, in Unix milliseconds.
     pub since: u64,
     /// At most this many.
     pub limit: usize,
@@ -88,7 +88,8 @@ pub fn events(instance: &str, events: Vec<Event>) -> Value {
     json!(EventsView { events: events.into_iter().map(named).collect(), ..EventsView::default() })
 }
 
-/// The same as text, without repeated and old events if it is too long.
+/// The response with these events as text, without repeated and old events if it would exceed
+/// `bytes_max`.
 pub fn fitted_events(instance: &str, mut kept: Vec<Event>, bytes_max: usize) -> String {
     let all = kept.len();
     loop {

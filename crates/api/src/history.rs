@@ -75,7 +75,7 @@ pub struct HistoryView {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct InstanceHistory {
-    /// Its name.
+    /// The instance's name.
     pub instance: String,
     /// Open client connections.
     pub connections: Series<u32>,
@@ -99,9 +99,9 @@ pub struct InstanceHistory {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct EndpointHistory {
-    /// Its pool.
+    /// The broker's pool.
     pub pool: String,
-    /// Its address.
+    /// The broker's address.
     pub address: String,
     /// Connections of the whole tier.
     pub connections: Series<u32>,

@@ -34,7 +34,7 @@ pub struct ListenerView {
     pub tls: bool,
     /// Connection limit; none if only that of the instance applies.
     pub max_connections: Option<u32>,
-    /// Its counters.
+    /// The listener's counters.
     #[serde(flatten)]
     pub counts: CountsView,
 }

@@ -13,7 +13,7 @@ use serde_json::Value;
 pub struct StatusReply {
     /// The member's name.
     pub instance: String,
-    /// It accepts `Reload`. Earlier releases ignore that request.
+    /// The member accepts `Reload`. Earlier releases ignore that request.
     pub reloads: bool,
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct ProblemsReply {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum ReloadReply {
-    /// There is no result.
+    /// The reload has no result.
     Failed {
         /// The cause, for operators.
         error: String,

@@ -21,20 +21,20 @@ use tidegate_wire::network::Network;
 /// A request that a member executes on its own instance only. Rates are connections per second over the tier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberRequest {
-    /// Its name, which shows that it responds.
+    /// Asks for the member's name, which shows that it responds.
     Status,
     /// Load the changed files that decide who gets in. An earlier release takes this request for
     /// `Status`, so nobody waits for its reply in vain.
     LoadFiles,
-    /// Its problems.
+    /// Asks for the member's problems.
     Problems,
-    /// Its jobs that close connections.
+    /// Asks for the member's jobs that close connections.
     Closing,
-    /// Its connections.
+    /// Asks for the member's connections.
     Clients(Box<ClientQuery>),
-    /// Its events.
+    /// Asks for the member's events.
     Events(EventQuery),
-    /// Its last hours.
+    /// Asks for the history of the member's last hours.
     History(HistoryQuery),
     /// Close the connections of some clients.
     Kick {
@@ -56,7 +56,7 @@ pub enum MemberRequest {
     },
     /// Level a pool.
     Level {
-        /// Its name.
+        /// The pool's name.
         pool: String,
         /// How.
         query: LevelQuery,

@@ -27,30 +27,32 @@ impl QueryScope {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct AnsweredView {
-    /// Its name.
+    /// The member's name.
     pub member: String,
     /// Whether it has answered.
     pub answered: bool,
-    /// Its response was truncated.
+    /// The member's response was truncated.
     pub is_cut: bool,
 }
 
 /// One member's response to a query of the whole tier.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberResponse {
-    /// Its name.
+    /// The member's name.
     pub member: String,
-    /// Its response; `None`: it did not reply.
+    /// The member's response; `None`: it did not reply.
     pub response: Option<Value>,
 }
 
 impl MemberResponse {
-    /// Its reply as a type of [`super::member_reply`]. `None`: there is none, or it has another form.
+    /// The member's reply as a type of [`super::member_reply`]. `None`: there is none, or it has
+    /// another form.
     pub fn read<R: DeserializeOwned>(&self) -> Option<R> {
         R::deserialize(self.response.as_ref()?).ok()
     }
 
-    /// The same, with the member's entry in the merged response.
+    /// Reads the reply like [`Self::read`], and also returns the member's entry in the merged
+    /// response.
     pub(crate) fn read_listed<R: DeserializeOwned>(
         &self,
         is_cut: impl Fn(&R) -> bool,

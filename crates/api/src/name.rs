@@ -61,11 +61,11 @@ pub struct InstanceLevelView {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct InstanceLoadView {
-    /// Its name.
+    /// The member's name.
     pub member: String,
-    /// Its clients.
+    /// The member's clients.
     pub connections: u64,
-    /// Those above the mean.
+    /// The member's clients above the mean.
     pub excess: u64,
     /// Whether it has begun to level. One of an earlier release does not.
     pub started: bool,

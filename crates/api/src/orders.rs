@@ -13,7 +13,7 @@ use tidegate_tier::orders::resolve::OrderRefusal;
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct OrderView {
-    /// Its address.
+    /// The endpoint's address.
     pub endpoint: Lenient<EndpointId>,
     /// All addresses of the broker, `endpoint` first; for a host without a port, those of all its ports.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
@@ -85,7 +85,7 @@ pub struct KickView {
     pub pool: Option<String>,
     /// The number of connections that are being closed.
     pub connections: u64,
-    /// Their number on each member.
+    /// The number of connections that are being closed on each member.
     pub members: Vec<MemberCountView>,
     /// For `kick`: changed files that are not in force, so that the clients may get in again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -98,7 +98,7 @@ pub struct KickView {
 #[serde(default)]
 #[cfg_attr(test, schemars(inline))]
 pub struct MemberCountView {
-    /// Its name.
+    /// The member's name.
     pub member: String,
     /// Whether it has answered.
     pub answered: bool,

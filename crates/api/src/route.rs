@@ -39,7 +39,7 @@ pub enum Route<'p> {
         address: Cow<'p, str>,
         command: &'static str,
     },
-    /// Of this instance, or of the member with this name.
+    /// A reload of this instance, or of the member with this name.
     Reload(Option<Cow<'p, str>>),
     Clients,
     Client(Cow<'p, str>),

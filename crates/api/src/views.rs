@@ -76,7 +76,7 @@ pub struct StatusView {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct OutageView {
-    /// Its name.
+    /// The pool's name.
     pub pool: String,
     /// Seconds since an endpoint of it was last up.
     pub for_s: u64,
@@ -163,7 +163,7 @@ pub struct LevelView {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct FallbackView {
-    /// The other pool.
+    /// The name of the fallback pool.
     pub pool: String,
     /// Seconds since clients of this instance go there; none if they do not.
     pub on_for_s: Option<u64>,
@@ -193,27 +193,27 @@ pub struct DiscoveryView {
     reason = "each is a question of its own in the API's JSON"
 )]
 pub struct EndpointView {
-    /// Its address.
+    /// The endpoint's address.
     pub address: Lenient<EndpointId>,
     /// The DNS name that resolved to it; empty for fixed addresses.
     pub name: String,
-    /// Its share of the connections relative to the other endpoints.
+    /// The endpoint's share of the connections relative to the other endpoints.
     pub weight: u16,
     /// SRV priority; 1 for a backup among fixed endpoints.
     pub priority: u16,
-    /// It only gets clients that no endpoint of a better priority takes.
+    /// The endpoint only gets clients that no endpoint of a better priority takes.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub backup: bool,
-    /// Its zone; none if the pool has no zones, or none with this address.
+    /// The endpoint's zone; none if the pool has no zones, or none with this address.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub zone: Option<String>,
-    /// Its state as the balancer uses it.
+    /// The endpoint's state as the balancer uses it.
     pub state: Lenient<EndpointState>,
     /// Whether probes and client connections succeed.
     pub healthy: bool,
     /// Whether it accepts new connections.
     pub eligible: bool,
-    /// It is not eligible, but is used when no eligible endpoint is left.
+    /// The endpoint is not eligible, but is used when no eligible endpoint is left.
     pub last_resort: bool,
     /// Reason and duration of the state, as text.
     pub why: String,
@@ -225,9 +225,10 @@ pub struct EndpointView {
     pub drain: bool,
     /// Connections of this instance, pending or joined.
     pub own_connections: u64,
-    /// Of these, connections that are not joined yet.
+    /// Connections of this instance that are not joined yet.
     pub own_pending: u64,
-    /// Of these, connections that wait for their turn, because the endpoint has as many unanswered CONNECTs as it may.
+    /// Pending connections of this instance that wait for their turn, because the endpoint has as
+    /// many unanswered CONNECTs as it may.
     pub own_queued: u64,
     /// Connections of all live members.
     pub cluster_connections: u64,
@@ -287,7 +288,7 @@ pub struct MissingView {
 }
 
 impl MissingView {
-    /// Its address, after its name if that is known.
+    /// The missing instance's address, after its name if that is known.
     pub fn label(&self) -> String {
         self.id
             .as_ref()
@@ -319,13 +320,14 @@ impl MembersView {
     reason = "each is a question of its own in the API's JSON"
 )]
 pub struct MemberView {
-    /// Its id: the configured name of the instance.
+    /// The member's id: the configured name of the instance.
     pub id: String,
-    /// Its gossip address; none without a cluster.
+    /// The member's gossip address; none without a cluster.
     pub address: Option<SocketAddr>,
-    /// Its restart counter, as a string: the value exceeds the integers that jq and browsers represent exactly.
+    /// The member's restart counter, as a string: the value exceeds the integers that jq and
+    /// browsers represent exactly.
     pub generation: String,
-    /// Its membership state.
+    /// The member's membership state.
     pub state: Lenient<MemberState>,
     /// Milliseconds since the member wrote its last record; 0 for this instance.
     pub record_age_ms: u64,
@@ -337,27 +339,29 @@ pub struct MemberView {
     pub config_fingerprint: String,
     /// Fingerprint of its listeners for these pools, without addresses and files; empty if unknown.
     pub listeners_fingerprint: String,
-    /// Its client connections, over all pools.
+    /// The member's client connections, over all pools.
     pub connections: u64,
     /// Whether this is the instance that replied.
     #[serde(rename = "self")]
     pub is_self: bool,
-    /// Its counts are not known here, so `connections` is 0 although it may have clients.
+    /// The member's counts are not known here, so `connections` is 0 although it may have clients.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub uncounted: bool,
-    /// It sends, but receives no member: it gets no orders, and answers no query.
+    /// The member sends, but receives no other: it gets no orders, and answers no query.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub deaf: bool,
-    /// It is lost, and commands do not wait for it: the seeds do not list it, or another member has its address.
+    /// The member is lost, and commands do not wait for it: the seeds do not list it, or another
+    /// member has its address.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub removed: bool,
-    /// It is `removed`, but not by an operator, and no new instance has replaced it.
+    /// The member is `removed`, but not by an operator, and no new instance has replaced it.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub unreplaced: bool,
 }
 
 impl MemberView {
-    /// Its state in a table, where `deaf`, `missing` and `removed` say more than `indirect` and `lost`.
+    /// The member's state in a table, where `deaf`, `missing` and `removed` say more than
+    /// `indirect` and `lost`.
     pub fn shown_state(&self) -> String {
         match self {
             Self { deaf: true, .. } => "deaf".to_owned(),
@@ -391,7 +395,8 @@ pub struct DrainView {
     /// Whether the drain was given by a DNS name, and follows that name to a new address.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub by_name: bool,
-    /// That name; none while the pool has no broker with it, because only its hash is stored.
+    /// The DNS name by which the drain was given; none while the pool has no broker with it,
+    /// because only its hash is stored.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub name: Option<String>,
     /// The member that received the order.
@@ -436,7 +441,7 @@ pub struct ReloadView {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ChangeView {
-    /// Its path: `pools.emqx.policy`.
+    /// The key's path: `pools.emqx.policy`.
     pub key: String,
     /// Old value as JSON; none if the key is new.
     pub from: Option<String>,

@@ -40,7 +40,7 @@ pub fn wall_time() -> Duration {
     now.duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The same in milliseconds.
+/// The wall time, in Unix milliseconds.
 pub fn wall_ms() -> u64 {
     ms(wall_time())
 }

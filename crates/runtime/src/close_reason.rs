@@ -205,11 +205,11 @@ enum Outcome {
     Served,
     /// tidegate closed it as a planned operation, not because of a fault.
     Planned,
-    /// It wanted no broker, or did not wait for one. A port scan is one of them.
+    /// The client wanted no broker, or did not wait for one. A port scan is one of them.
     NotServed,
-    /// It wanted a broker and got none, and the client can change that.
+    /// The client wanted a broker and got none, and the client can change that.
     RefusedForClient,
-    /// The same, and the operator can change that.
+    /// The client wanted a broker and got none, and the operator can change that.
     RefusedForTier,
 }
 

@@ -51,7 +51,7 @@ static HAS_REACHED_SECOND_HALF: AtomicBool = AtomicBool::new(false);
 /// The ports that one local address has towards one broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LocalPorts {
-    /// Those of `net.ipv4.ip_local_port_range` that are not reserved.
+    /// The ports of `net.ipv4.ip_local_port_range` that are not reserved.
     pub all: u32,
     /// How many can be in use before connects become slow: all, or half of them.
     pub fast: u32,

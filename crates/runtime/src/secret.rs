@@ -9,10 +9,10 @@ pub struct Secret(String);
 /// Why a text is not one secret. No message contains a part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
-    /// It has nothing but white space.
+    /// The text has nothing but white space.
     #[error("is empty")]
     Empty,
-    /// It may be several secrets, or another file.
+    /// The text has several lines, so it may be several secrets, or another file.
     #[error("has more than one line")]
     SeveralLines,
 }

@@ -47,7 +47,7 @@ impl Tasks {
         Self { end, ..Self::default() }
     }
 
-    /// The same group on another thread.
+    /// This group, with its tasks spawned on another thread.
     #[must_use]
     pub fn on(self, runner: impl TaskRunner + 'static) -> Self {
         Self { runner: Some(Arc::new(runner)), ..self }

@@ -112,12 +112,12 @@ impl ClientHello {
     }
 }
 
-/// Those of a client's groups that tidegate supports, in the client's order.
+/// The key exchange groups that a client offers and tidegate supports, in the client's order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Groups([u16; KNOWN_GROUPS.len()]);
 
 impl Groups {
-    /// Their numbers (RFC 8446 §4.2.7).
+    /// The groups' numbers (RFC 8446 §4.2.7).
     pub fn iter(self) -> impl Iterator<Item = u16> {
         self.0.into_iter().take_while(|group| *group != 0)
     }

@@ -64,7 +64,7 @@ impl AccessLine {
         }
     }
 
-    /// The same for any value. Too slow for the fields of every line.
+    /// Adds a field with any value that can be displayed. Too slow for the fields of every line.
     pub fn display(&mut self, name: &str, value: Option<impl Display>) {
         if let Some(value) = value {
             self.word(name, &value.to_string());

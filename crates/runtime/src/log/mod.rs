@@ -114,7 +114,7 @@ pub enum LogLevelError {
     /// The instance is embedded in a program with its own subscriber.
     #[error("the log is that of another program")]
     Embedded,
-    /// There is no such level.
+    /// No log level has this name.
     #[error("{0:?} is no level; one of {levels}", levels = LEVELS.join(", "))]
     Level(String),
     /// The name of the module is invalid.

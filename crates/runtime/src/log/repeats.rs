@@ -7,7 +7,8 @@ use super::split::split_event;
 use std::collections::BTreeMap;
 use tidegate_tier::sort::SharedSort as _;
 
-/// So many events of one kind are no repetition. A broker that has failed twice today matters more than one that failed once last year.
+/// The most events of one kind that do not count as a repetition. A broker that has failed twice
+/// today matters more than one that failed once last year.
 pub const RARE_MAX: usize = 8;
 
 /// The fields that say what has happened to which broker or instance. Those about clients are left out, because a fleet has any number.

@@ -49,7 +49,8 @@ struct Listener {
     name: String,
     pool: String,
     tallies: Vec<Arc<ListenerTallies>>,
-    /// The same for connections to brokers in this instance's zone (`true`) and in others, by pool.
+    /// The tallies of connections to brokers in this instance's zone (`true`) and in others, by
+    /// pool.
     by_zone: BTreeMap<(String, bool), Vec<Arc<ListenerTallies>>>,
 }
 
@@ -67,7 +68,8 @@ impl ListenerMetrics {
         })
     }
 
-    /// The same for connections to brokers of `pool` that are in this instance's zone, or in another one.
+    /// A worker's tallies for a listener's connections to brokers of `pool` that are in this
+    /// instance's zone, or in another one.
     pub fn for_zone(
         &self,
         name: &str,

@@ -95,7 +95,8 @@ pub struct ListenerCounts<T> {
     pub tls_negotiated: [T; TLS_VERSIONS.len() * TLS_GROUPS.len()],
     /// How often reading from a client was paused because it exceeded `mqtt.limits`.
     pub packets_delayed: T,
-    /// The same for limits in shadow mode, and packets that would have closed the connection.
+    /// How often limits in shadow mode would have paused reading from a client, or closed its
+    /// connection for a packet.
     pub packets_excused: T,
     /// Requests that did not become a WebSocket, by [`websocket::UpgradeRefusal::index`].
     pub ws_refused: [T; websocket::UpgradeRefusal::ALL.len()],

@@ -11,11 +11,11 @@ pub const QUERY_BYTES_MAX: u16 = 1232;
 const RECORDS_MAX: u32 = 3;
 
 pub(super) enum DecodedQuery {
-    /// It has exactly one question.
+    /// The query has exactly one question.
     Complete(Message),
-    /// It gets a header with this code.
+    /// The query is answered by a header with this code.
     Rejected(Metadata, ResponseCode),
-    /// It is too short, or a reply. Two servers that answered replies would never stop.
+    /// The message is too short, or a reply. Two servers that answered replies would never stop.
     Ignored,
 }
 

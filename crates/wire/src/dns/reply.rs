@@ -35,7 +35,7 @@ pub enum DnsOutcome {
     Refused,
     /// This server does not know the addresses.
     Failed,
-    /// It is no valid query.
+    /// The message is no valid query.
     Malformed,
 }
 

@@ -18,7 +18,7 @@ pub struct DnsZone {
     pub apex: Name,
     /// As delegated in the parent zone.
     pub name_servers: Vec<Name>,
-    /// Of all records but NS, and of negative answers.
+    /// The TTL in seconds of all records but NS, and of negative answers.
     pub ttl_s: u32,
     /// The operator's records, and [`super::state_record`].
     pub records: Vec<ZoneRecord>,
@@ -38,7 +38,7 @@ pub struct ZoneRecord {
 /// Why a line is no [`ZoneRecord`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ZoneRecordError {
-    /// It has fewer than three parts, or another type.
+    /// The record has fewer than three parts, or another type.
     #[error("is not NAME, one of CNAME, TXT and CAA, and a value")]
     Form,
     /// The name is invalid, a wildcard, or outside the zone.
@@ -151,7 +151,8 @@ impl DnsZone {
         })
     }
 
-    /// The same on all servers. The serial never changes, because nothing is transferred.
+    /// The zone's SOA record, which is the same on all servers. The serial never changes, because
+    /// nothing is transferred.
     pub(super) fn soa(&self) -> Record {
         let primary = self.name_servers.iter().min().unwrap_or(&self.apex).clone();
         let domain = primary.base_name();

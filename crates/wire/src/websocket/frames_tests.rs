@@ -28,7 +28,7 @@ fn receive(wire: &[u8], piece: usize) -> (Vec<u8>, Vec<u8>, PeerCloseState) {
     receive_with_moves(wire, piece, false)
 }
 
-/// The same. With `moves`, another process reads each piece.
+/// Like `receive`, but with `moves`, another process reads each piece.
 fn receive_with_moves(
     wire: &[u8],
     piece: usize,

@@ -259,7 +259,8 @@ impl<'h> Headers<'h> {
         text.map(str::trim)
     }
 
-    /// The same, with invalid UTF-8 replaced: a load balancer appends its entry to whatever the client sent.
+    /// The values of the headers with this name, with invalid UTF-8 replaced: a load balancer
+    /// appends its entry to whatever the client sent.
     fn lossy(&self, name: &str) -> impl Iterator<Item = String> {
         let named = self.0.iter().filter(move |header| header.name.eq_ignore_ascii_case(name));
         named.map(|header| String::from_utf8_lossy(header.value).into_owned())

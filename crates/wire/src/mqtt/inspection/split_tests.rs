@@ -99,7 +99,7 @@ fn evaluate_properties(block: &[u8], alias_max: u16) -> Option<Result<(), Breach
     Some(Ok(()))
 }
 
-/// The same inspector after a transfer to another process.
+/// The inspector as it is after a transfer to another process.
 fn moved(inspector: PacketInspector, now: Instant) -> PacketInspector {
     let sent = serde_json::to_vec(&inspector.position()).unwrap();
     let mut resumed = PacketInspector::new(inspector.version, now);
