@@ -30,7 +30,7 @@ pub struct BanView {
     pub by: String,
     /// Seconds since then.
     pub age_s: u64,
-    /// Seconds until it expires; none if it does not.
+    /// Seconds until the ban expires; none if it does not.
     pub left_s: Option<u64>,
     /// Reason of the ban.
     pub reason: String,
@@ -46,7 +46,7 @@ pub struct BanView {
 pub struct BannedView {
     /// The addresses.
     pub cidr: String,
-    /// Whether they were banned or unbanned.
+    /// Whether the addresses were banned or unbanned.
     pub banned: bool,
     /// Duration of the ban; none if it lasts until it is lifted.
     #[serde(rename = "for")]
@@ -55,7 +55,7 @@ pub struct BannedView {
     pub ended: Vec<String>,
     /// A ban of a larger network that still applies.
     pub within: Option<String>,
-    /// Why it will not outlive a restart of all instances; none if it will.
+    /// Why the change will not outlive a restart of all instances; none if it will.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub not_stored: Option<String>,
     /// The connections of the tier that a ban closes; none for an unban.

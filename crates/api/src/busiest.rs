@@ -30,7 +30,7 @@ pub struct BusiestView {
     pub last_ago_s: u64,
     /// Why the last one that got no broker got none.
     pub last_refusal: Option<String>,
-    /// The instances that it connected to.
+    /// The instances that the client connected to.
     pub instances: Vec<String>,
 }
 

@@ -89,7 +89,7 @@ pub fn parse_kick(query: &str) -> Option<(QueryScope, Option<u32>)> {
 pub struct ClientsView {
     /// The matching connections.
     pub clients: Vec<ClientView>,
-    /// Pass it with the next request to continue; none at the end.
+    /// Pass this cursor with the next request to continue; none at the end.
     pub cursor: Option<String>,
     /// The list was cut by the limit or the maximum size of a response.
     pub is_cut: bool,
@@ -167,7 +167,7 @@ pub struct ClientView {
     pub server_name: Option<String>,
     /// "3.1", "3.1.1", "5.0"; none before its CONNECT, and for `tcp`.
     pub protocol: Option<Cow<'static, str>>,
-    /// "kept" if its session outlives the connection, else "clean".
+    /// "kept" if the client's session outlives the connection, else "clean".
     pub session: Option<Cow<'static, str>>,
     /// The client's will: "none", "immediate" if the broker publishes it as soon as the connection
     /// is lost, else "delayed". "unknown" for a connection that was taken over from an earlier
@@ -177,11 +177,11 @@ pub struct ClientView {
     pub tls: Option<Cow<'static, str>>,
     /// The listener that accepted it.
     pub listener: String,
-    /// The pool it belongs to.
+    /// The pool the connection belongs to.
     pub pool: String,
     /// The rule of the listener that chose the pool.
     pub rule: Option<String>,
-    /// The pool that it would belong to, and whose fallback serves it.
+    /// The pool that the connection would belong to, and whose fallback serves it.
     pub instead_of: Option<String>,
     /// The broker that serves it or refused it.
     pub endpoint: Option<SocketAddr>,
@@ -191,7 +191,7 @@ pub struct ClientView {
     pub tried: Vec<String>,
     /// Return code of the CONNACK that refused it.
     pub connack: Option<u8>,
-    /// Milliseconds from its CONNECT to the broker's CONNACK.
+    /// Milliseconds from the client's CONNECT to the broker's CONNACK.
     pub join_ms: u32,
     /// Seconds since accept, or until it ended.
     pub age_s: u64,
@@ -203,10 +203,11 @@ pub struct ClientView {
     pub bytes_per_s: u64,
     /// Seconds since the last data from the client or the broker.
     pub quiet_s: u64,
-    /// Data waits for it, and it has read none for 10 s or more. Only in the response for one client id, address or range.
+    /// Data waits for the client, and it has read none for 10 s or more. Only in the response for
+    /// one client id, address or range.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub stalled: bool,
-    /// Keep Alive of its CONNECT; 0 for none.
+    /// Keep Alive of the client's CONNECT; 0 for none.
     pub keep_alive_s: u16,
     /// Another client that uses the same client id, so that the broker disconnects each in turn.
     pub rival: Option<String>,
@@ -214,7 +215,7 @@ pub struct ClientView {
     /// when. Only in the response for one client id, address or range.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub split: Option<String>,
-    /// How it ended; none while it is open.
+    /// How the connection ended; none while it is open.
     pub ended: Option<EndView>,
 }
 
@@ -242,7 +243,8 @@ impl ClientView {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct EndView {
-    /// Seconds until its broker publishes its will, unless it comes back before; none if no will is held.
+    /// Seconds until the client's broker publishes its will, unless it comes back before; none if
+    /// no will is held.
     pub will_in_s: Option<u64>,
     /// The close reason of the access log.
     pub reason: Cow<'static, str>,

@@ -12,8 +12,9 @@ use tidegate_tier::endpoint::EndpointId;
 pub struct JobView {
     /// The instance.
     pub instance: String,
-    /// Why it closes: `drain`, `upgrade`, `empty`, `kick`, `ban`, `revoked`, `level`, `instances`, `rules`, `fallback`, `fallback_trial`,
-    /// `endpoint_down`, `removed_pool`, `vanished`, `cut_off` or `evacuating`.
+    /// Why the job closes: `drain`, `upgrade`, `empty`, `kick`, `ban`, `revoked`, `level`,
+    /// `instances`, `rules`, `fallback`, `fallback_trial`, `endpoint_down`, `removed_pool`,
+    /// `vanished`, `cut_off` or `evacuating`.
     pub cause: String,
     /// The pool, if it is limited to one.
     pub pool: Option<String>,
@@ -21,9 +22,10 @@ pub struct JobView {
     pub target: Option<String>,
     /// The close reason of its connections.
     pub reason: String,
-    /// What it does now: `closing`, `trial`, `paused`, `awaiting_drain`, `awaiting_resolvers`, `awaiting_clients` or `resting`.
+    /// What the job does now: `closing`, `trial`, `paused`, `awaiting_drain`, `awaiting_resolvers`,
+    /// `awaiting_clients` or `resting`.
     pub phase: String,
-    /// Why it is paused.
+    /// Why the job is paused.
     pub why: Option<String>,
     /// The job closes only a few clients until those have got in again.
     pub awaits_first_clients: bool,
@@ -33,14 +35,14 @@ pub struct JobView {
     pub rate: u32,
     /// Connections that this instance has yet to close.
     pub left: usize,
-    /// Connections that it has closed.
+    /// Connections that the job has closed.
     pub closed: usize,
-    /// Seconds since it was requested.
+    /// Seconds since the job was requested.
     pub age_s: u64,
 }
 
 impl JobView {
-    /// Whether it is an operator's `empty` of this broker.
+    /// Whether this job is an operator's `empty` of this broker.
     pub fn empties(&self, pool: &str, endpoint: EndpointId) -> bool {
         self.cause == JobCause::Empty.label()
             && self.pool.as_deref() == Some(pool)

@@ -33,7 +33,7 @@ pub struct EventView {
     #[serde(flatten)]
     #[cfg_attr(test, schemars(with = "super::schema::EventFields"))]
     pub event: Event,
-    /// The instance where it happened.
+    /// The instance where the event happened.
     pub instance: String,
 }
 

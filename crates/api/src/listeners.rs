@@ -26,11 +26,11 @@ pub struct ListenerView {
     pub name: String,
     /// The pool of the listener.
     pub pool: String,
-    /// The address it listens on.
+    /// The address the listener listens on.
     pub bind: Lenient<SocketAddr>,
-    /// What it reads before it picks an endpoint: "mqtt", "tcp" ...
+    /// What the listener reads before it picks an endpoint: "mqtt", "tcp" ...
     pub protocol: String,
-    /// Whether it terminates TLS.
+    /// Whether the listener terminates TLS.
     pub tls: bool,
     /// Connection limit; none if only that of the instance applies.
     pub max_connections: Option<u32>,

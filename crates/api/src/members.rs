@@ -29,7 +29,7 @@ impl QueryScope {
 pub struct AnsweredView {
     /// The member's name.
     pub member: String,
-    /// Whether it has answered.
+    /// Whether the member has answered.
     pub answered: bool,
     /// The member's response was truncated.
     pub is_cut: bool,

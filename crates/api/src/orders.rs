@@ -30,7 +30,7 @@ pub struct OrderView {
     pub pools: Vec<String>,
     /// What the operator should know about it.
     pub warnings: Vec<String>,
-    /// Why it will not outlive a restart of all instances; none if it will.
+    /// Why the order will not outlive a restart of all instances; none if it will.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub not_stored: Option<String>,
     /// For `empty`: the number of connections that are being closed.
@@ -100,7 +100,7 @@ pub struct KickView {
 pub struct MemberCountView {
     /// The member's name.
     pub member: String,
-    /// Whether it has answered.
+    /// Whether the member has answered.
     pub answered: bool,
     /// The number of connections.
     pub connections: u64,
@@ -113,14 +113,14 @@ pub struct MemberCountView {
 pub struct LogView {
     /// The level, as it was requested.
     pub level: String,
-    /// The module that it applies to; none for all.
+    /// The module that the log level applies to; none for all.
     pub module: Option<String>,
 }
 
 /// What to do with the configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReloadOrder {
-    /// Apply it.
+    /// Apply the configuration file.
     Take,
     /// Report what would change.
     Check,

@@ -43,7 +43,7 @@ pub struct ProblemView {
     pub text: String,
     /// What to do, or where to look.
     pub advice: String,
-    /// Seconds since it began, if known.
+    /// Seconds since the problem began, if known.
     pub for_s: Option<u64>,
 }
 

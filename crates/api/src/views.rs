@@ -35,7 +35,7 @@ pub struct StatusView {
     pub name: String,
     /// The version of the program.
     pub version: String,
-    /// The commit it was built from; empty if unknown.
+    /// The commit the program was built from; empty if unknown.
     pub commit: String,
     /// Lifecycle phase: "ready", "leaving", "draining", "stopping".
     pub phase: String,
@@ -152,9 +152,9 @@ pub struct PoolView {
 pub struct LevelView {
     /// Connections of the whole tier above the endpoints' shares.
     pub connections: u64,
-    /// Number of them that would be closed per second.
+    /// Number of connections that would be closed per second.
     pub rate: u32,
-    /// Why they cannot be levelled now.
+    /// Why the brokers cannot be levelled now.
     pub obstacle: Option<String>,
 }
 
@@ -211,7 +211,7 @@ pub struct EndpointView {
     pub state: Lenient<EndpointState>,
     /// Whether probes and client connections succeed.
     pub healthy: bool,
-    /// Whether it accepts new connections.
+    /// Whether the endpoint accepts new connections.
     pub eligible: bool,
     /// The endpoint is not eligible, but is used when no eligible endpoint is left.
     pub last_resort: bool,
@@ -221,7 +221,7 @@ pub struct EndpointView {
     pub state_age_s: f64,
     /// Client attempts fail and none succeeds, whatever the state.
     pub failing: bool,
-    /// An operator drains it.
+    /// An operator drains the endpoint.
     pub drain: bool,
     /// Connections of this instance, pending or joined.
     pub own_connections: u64,
@@ -240,7 +240,7 @@ pub struct EndpointView {
     pub picks_total: u64,
     /// Failed connection attempts.
     pub failures_total: u64,
-    /// How often it was ejected.
+    /// How often the endpoint was ejected.
     pub ejections_total: u64,
     /// Health as each member reports it; empty without a cluster.
     pub seen_by: Vec<SeenByView>,
@@ -255,7 +255,7 @@ pub struct SeenByView {
     pub member: String,
     /// Whether probes and client connections of this member succeed.
     pub healthy: bool,
-    /// Whether its probes report an evacuation.
+    /// Whether the member's probes report an evacuation.
     pub evacuating: bool,
 }
 
@@ -333,11 +333,13 @@ pub struct MemberView {
     pub record_age_ms: u64,
     /// Version of the program; empty if unknown.
     pub version: String,
-    /// The commit it was built from; empty if unknown, and for members of the first release.
+    /// The commit the member was built from; empty if unknown, and for members of the first
+    /// release.
     pub commit: String,
-    /// Fingerprint of its pools' configuration; empty if unknown.
+    /// Fingerprint of the member's pools' configuration; empty if unknown.
     pub config_fingerprint: String,
-    /// Fingerprint of its listeners for these pools, without addresses and files; empty if unknown.
+    /// Fingerprint of the member's listeners for these pools, without addresses and files; empty if
+    /// unknown.
     pub listeners_fingerprint: String,
     /// The member's client connections, over all pools.
     pub connections: u64,
@@ -403,7 +405,7 @@ pub struct DrainView {
     pub by: String,
     /// Seconds since then.
     pub age_s: u64,
-    /// Seconds until it expires; none if it does not.
+    /// Seconds until the order expires; none if it does not.
     pub left_s: Option<u64>,
     /// The reason that the operator gave.
     pub reason: String,
@@ -430,7 +432,7 @@ pub struct ReloadView {
     pub taken: bool,
     /// Differences between the file and the configuration that was in force.
     pub changes: Vec<ChangeView>,
-    /// Why it was rejected; the former configuration stays in force.
+    /// Why the file was rejected; the former configuration stays in force.
     pub mistakes: Vec<String>,
     /// Valid settings that are probably unintended.
     pub warnings: Vec<String>,

@@ -37,7 +37,7 @@ pub(crate) fn detect(path: &str, text: &str) -> Result<SourceFormat, ImportError
         if first.starts_with(".if") {
             return Ok(SourceFormat::HaProxy);
         }
-        // Both have `listen`.
+        // HAProxy and NGINX both have `listen`, but only NGINX ends its lines with a semicolon.
         if line.split('#').next().is_some_and(|code| code.trim_end().ends_with(';')) {
             return Ok(SourceFormat::Nginx);
         }

@@ -68,13 +68,13 @@ impl Statement {
         self.is_settled.get()
     }
 
-    /// Records that it is accounted for as a whole, with its block.
+    /// Records that the statement is accounted for as a whole, with its block.
     pub(crate) fn settle(&self) {
         self.is_settled.set(true);
         self.block.iter().for_each(Self::settle);
     }
 
-    /// Counts it and its block as lines without effect.
+    /// Counts the statement and its block as lines without effect.
     pub(crate) fn leave_out(&self, left_out: &mut LeftOutLines) {
         if !self.is_settled.get() {
             left_out.count(self.pos, &self.label());
@@ -136,7 +136,7 @@ impl<'s> Line<'s> {
         fates.filter(|old| old.get() == Fate::Open).for_each(|old| old.set(fate));
     }
 
-    /// Whether its keyword has no mark yet.
+    /// Whether the line's keyword has no mark yet.
     pub(crate) fn is_open(&self) -> bool {
         self.fates.first().is_some_and(|fate| fate.get() == Fate::Open)
     }

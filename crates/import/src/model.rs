@@ -61,7 +61,7 @@ pub(crate) enum DraftProtocol {
 #[derive(Clone, Default)]
 pub(crate) struct DraftListener {
     pub(crate) pos: SourcePos,
-    /// Where it comes from: `frontend mqtt`.
+    /// Where the listener comes from: `frontend mqtt`.
     pub(crate) origin: String,
     pub(crate) name: String,
     pub(crate) bind: String,
@@ -244,7 +244,7 @@ impl DraftPool {
         });
     }
 
-    /// Whether its brokers are chosen by what clients send.
+    /// Whether the pool's brokers are chosen by what clients send.
     pub(crate) fn needs_connect(&self) -> bool {
         let by = ["client-id", "username"].map(TomlValue::from);
         self.settings.get("affinity").is_some_and(|value| by.contains(value))

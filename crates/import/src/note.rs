@@ -26,7 +26,7 @@ pub(crate) enum NoteLevel {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Note {
     pub(crate) positions: Vec<SourcePos>,
-    /// The keywords that it is about. Never whole lines, which may have a password.
+    /// The keywords that the note is about. Never whole lines, which may have a password.
     pub(crate) keywords: Vec<String>,
     pub(crate) text: String,
     pub(crate) level: NoteLevel,

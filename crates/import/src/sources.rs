@@ -38,7 +38,7 @@ pub enum ImportError {
     /// A file that the command line names.
     #[error("{path}: {why}")]
     Unreadable {
-        /// As it was named.
+        /// The path of the file, as it was named.
         path: String,
         /// The error of the system or the decoder.
         why: String,

@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TomlValue {
     Text(String),
-    /// As it is written: `10`, `0.5`.
+    /// A number as it is written: `10`, `0.5`.
     Number(String),
     Flag(bool),
     List(Vec<Self>),

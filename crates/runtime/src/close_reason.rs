@@ -203,7 +203,7 @@ pub enum CloseReason {
 enum Outcome {
     /// A client that had a broker.
     Served,
-    /// tidegate closed it as a planned operation, not because of a fault.
+    /// tidegate closed the connection as a planned operation, not because of a fault.
     Planned,
     /// The client wanted no broker, or did not wait for one. A port scan is one of them.
     NotServed,
@@ -273,7 +273,8 @@ impl CloseReason {
         matches!(self.outcome(), Outcome::RefusedForClient | Outcome::RefusedForTier)
     }
 
-    /// Whether it is a refusal about which the client can do something, and not the operator.
+    /// Whether this reason is a refusal about which the client can do something, and not the
+    /// operator.
     pub const fn is_fault_of_client(self) -> bool {
         matches!(self.outcome(), Outcome::RefusedForClient)
     }

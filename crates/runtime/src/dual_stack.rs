@@ -14,7 +14,8 @@ use tokio::sync::watch;
 /// An address that works answers within this time (the Connection Attempt Delay of RFC 8305 §5).
 pub const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// See the module. Clones share the state.
+/// The brokers of a pool that have several addresses, and the one at which this instance reaches
+/// each. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct DualStack {
     aliases: watch::Sender<Arc<Aliases>>,

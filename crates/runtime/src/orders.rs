@@ -15,7 +15,8 @@ use tokio::sync::{Notify, watch};
 /// Orders end by the wall clock, which may be set.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// See the module. Clones share the table.
+/// The operators' orders of this instance, with notification of their changes. Clones share the
+/// table.
 #[derive(Clone)]
 pub struct Orders(Arc<Inner>);
 

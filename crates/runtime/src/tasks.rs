@@ -35,7 +35,7 @@ impl TaskRunner for Handle {
 pub struct Tasks {
     /// Counts the tasks that run.
     pub tracker: TaskTracker,
-    /// Cancelling it ends them.
+    /// Cancelling this token ends the tasks.
     pub end: CancellationToken,
     /// `None`: the tasks run on the thread that spawns them.
     runner: Option<Arc<dyn TaskRunner>>,

@@ -70,13 +70,15 @@ pub struct ClientHello {
     pub version_max: u16,
     /// Whether TLS 1.3 is in its list of versions.
     pub offers_tls13: bool,
-    /// Whether it has the format of SSL 2.0, which old Java uses for any version (RFC 5246 §E.2). Only its version is decoded then.
+    /// Whether the hello has the format of SSL 2.0, which old Java uses for any version (RFC 5246
+    /// §E.2). Only its version is decoded then.
     pub is_ssl2_format: bool,
     /// Whether the session id is not empty.
     pub has_session_id: bool,
-    /// Whether it would resume in TLS 1.3 without a new key exchange (`psk_ke`, RFC 8446 §4.2.9).
+    /// Whether the client would resume in TLS 1.3 without a new key exchange (`psk_ke`, RFC 8446
+    /// §4.2.9).
     pub resumes_without_exchange: bool,
-    /// The groups that it offers for the key exchange.
+    /// The groups that the client offers for the key exchange.
     pub groups: Groups,
     /// The groups for which it sends a key share.
     pub key_shares: Groups,
@@ -97,7 +99,7 @@ impl ClientHello {
         self.supported_suites & suite_bit(&suite.to_be_bytes()) != 0
     }
 
-    /// Whether it brings a ticket of TLS 1.3, or another pre-shared key.
+    /// Whether the hello brings a ticket of TLS 1.3, or another pre-shared key.
     pub fn has_ticket(&self) -> bool {
         self.extension_types.contains(&PRE_SHARED_KEY)
     }

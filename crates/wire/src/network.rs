@@ -86,7 +86,7 @@ impl Network {
         }
     }
 
-    /// Whether it contains all addresses of `other`.
+    /// Whether this network contains all addresses of `other`.
     pub fn contains_network(&self, other: Self) -> bool {
         self.0.contains(&other.0)
     }
@@ -96,7 +96,7 @@ impl Network {
         self.contains_network(other) || other.contains_network(*self)
     }
 
-    /// Whether it contains the address. An IPv4-mapped IPv6 address counts as IPv4.
+    /// Whether this network contains the address. An IPv4-mapped IPv6 address counts as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
     }

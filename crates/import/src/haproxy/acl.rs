@@ -35,7 +35,7 @@ pub(super) enum AclTest {
     Upgrade(bool),
     /// Patterns of the path, and whether they are in lower case and stand for both cases.
     Path(Vec<String>, bool),
-    /// What it tests, for a comment.
+    /// What the ACL tests, for a comment.
     Unknown(String),
 }
 

@@ -303,7 +303,8 @@ impl<'a> Port<'a> {
         if matches!(listener.protocol, DraftProtocol::Tcp | DraftProtocol::Passthrough) {
             rules.settings.remove("preface_timeout");
         } else if rules.settings.has("preface_timeout") && listener.settings.has("tls") {
-            // It would apply to the handshake as well.
+            // Set the default explicitly, because a written `preface_timeout` would otherwise limit
+            // the TLS handshake as well.
             listener.settings.set("tls.handshake_timeout", "30s");
         }
         listener.settings.extend(rules.settings);

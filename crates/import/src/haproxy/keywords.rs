@@ -4,11 +4,11 @@ use crate::ledger::{Line, Statement, WordLedger, is_listed};
 use crate::note::NoteLevel;
 use crate::time;
 
-/// Only for the side of the clients.
+/// Keywords that only apply to the side of the clients.
 const OF_FRONTEND: &str =
     "backlog bind default_backend maxconn monitor monitor-uri rate-limit ssl-f-use use_backend";
 
-/// Only for the side of the servers.
+/// Keywords that only apply to the side of the servers.
 const OF_BACKEND: &str = "balance default-server external-check http-check server server-template source stick tcp-check tcp-response \
     use-server dispatch";
 

@@ -308,7 +308,7 @@ fn by_label<'t, R: IntoIterator<Item = (&'static str, u64)>>(
     })
 }
 
-/// Only for pools with zones, on instances that have one.
+/// Encodes the bytes by zone, which exist only for pools with zones, on instances that have one.
 fn encode_zones(bytes: &ZoneBytes, families: &mut Families<'_>) -> fmt::Result {
     families.counter(
         "tidegate_zone_bytes",
@@ -358,7 +358,7 @@ fn encode_tls(totals: &[ListenerTotals], families: &mut Families<'_>) -> fmt::Re
     )
 }
 
-/// Only for listeners with such requests or frames.
+/// Encodes the WebSocket metrics, only for listeners that have had such requests or frames.
 fn encode_websocket(totals: &[ListenerTotals], families: &mut Families<'_>) -> fmt::Result {
     families.counter(
         "tidegate_websocket_upgrades_refused",

@@ -165,7 +165,7 @@ fn fill(
     };
     reply.metadata.authoritative = true;
     if is_negative {
-        // It sets how long the absence is cached (RFC 2308 §3).
+        // The SOA record sets how long the absence is cached (RFC 2308 §3).
         reply.add_authority(zone.soa());
     }
     reply.answers = answers;

@@ -121,7 +121,7 @@ impl std::fmt::Debug for Connect<'_> {
             .field("username", &self.username.map(String::from_utf8_lossy))
             .field("password", &self.password.map(|_| "[redacted]"))
             .field("will", &self.will)
-            // They may contain authentication data.
+            // Show only the size of the properties, because they may contain authentication data.
             .field("properties", &format_args!("{} bytes", self.properties.as_bytes().len()))
             .finish()
     }

@@ -94,7 +94,7 @@ impl TemplateField {
 /// Data about a client that is not in its CONNECT.
 #[derive(Clone, Copy, Debug)]
 pub struct RewriteContext<'a> {
-    /// From its verified certificate.
+    /// The subject of the client's verified certificate.
     pub certificate: Option<&'a SubjectFields>,
     /// See [`TemplateField::ServerName`].
     pub server_name: Option<&'a str>,

@@ -25,7 +25,7 @@ pub struct TlsFacts {
 }
 
 impl TlsFacts {
-    /// Reads them from a connection whose handshake is complete.
+    /// Reads the facts from a connection whose handshake is complete.
     pub fn read(state: &CommonState, server_name: Option<Box<str>>) -> Self {
         let leaf = state.peer_certificates().and_then(<[_]>::first);
         Self {
