@@ -52,6 +52,11 @@ pub(crate) enum Edns {
     Silent,
     /// Ignores EDNS and sends a normal response.
     Ignored,
+    /// Knows EDNS, but drops all queries until the first one without it, as a server does that
+    /// becomes ready at that moment.
+    SilentAtFirst,
+    /// Like [`Self::SilentAtFirst`], but replies with SERVFAIL until then.
+    ServFailAtFirst,
 }
 
 #[derive(Clone, Debug)]
@@ -214,6 +219,8 @@ impl Zone {
             } else if self.edns != Edns::Ignored {
                 return self.without_edns(response);
             }
+        } else if matches!(self.edns, Edns::SilentAtFirst | Edns::ServFailAtFirst) {
+            self.edns = Edns::Known;
         }
         let Some(query) = request.queries.first() else {
             response.metadata.response_code = ResponseCode::FormErr;
@@ -251,8 +258,8 @@ impl Zone {
     fn without_edns(&self, mut response: Message) -> Option<Message> {
         response.metadata.response_code = match self.edns {
             Edns::NotImp => ResponseCode::NotImp,
-            Edns::ServFail => ResponseCode::ServFail,
-            Edns::Silent => return None,
+            Edns::ServFail | Edns::ServFailAtFirst => ResponseCode::ServFail,
+            Edns::Silent | Edns::SilentAtFirst => return None,
             _ => ResponseCode::FormErr,
         };
         if self.edns == Edns::BareFormErr {

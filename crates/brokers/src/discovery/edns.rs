@@ -3,6 +3,10 @@
 //! Old servers, mostly in home routers, do not know the OPT record and reject the whole query: with FORMERR or NOTIMP (RFC 6891 §7), with
 //! SERVFAIL (allowed by RFC 2671 §5.3), without repeating the question, or by not answering. The query is then repeated without EDNS (RFC
 //! 6891 §6.2.2), and for a while the next ones omit it from the start.
+//!
+//! A server that is just starting also fails, and may become ready between those two queries.
+//! Without EDNS, Consul returns only three records, and does not mark the answer as truncated. So
+//! after SERVFAIL or a timeout, EDNS is only given up if a third query, with EDNS, fails as well.
 
 use std::time::{Duration, Instant};
 
@@ -38,7 +42,9 @@ impl EdnsMemory {
 
     /// Records the result of a query with EDNS. `true`: repeat it without.
     pub fn record_with_edns(&mut self, outcome: EdnsOutcome) -> bool {
-        self.supports_edns |= outcome == EdnsOutcome::Answered;
+        if outcome == EdnsOutcome::Answered {
+            *self = Self { supports_edns: true, without_until: None };
+        }
         match outcome {
             EdnsOutcome::NotUnderstood => true,
             // The server supports EDNS, so the failure is about the name.
@@ -47,9 +53,10 @@ impl EdnsMemory {
         }
     }
 
-    /// Records the result of the same query without EDNS. A failure both times says nothing about EDNS.
-    pub fn record_without_edns(&mut self, outcome: EdnsOutcome, now: Instant) {
-        if outcome == EdnsOutcome::Answered {
+    /// Records the result of the last query with EDNS for a question that the server has answered
+    /// without it.
+    pub fn record_comparison(&mut self, with_edns: EdnsOutcome, now: Instant) {
+        if self.record_with_edns(with_edns) {
             *self = Self { supports_edns: false, without_until: Some(now + WITHOUT_EDNS_FOR) };
         }
     }
@@ -67,19 +74,31 @@ mod tests {
             let mut memory = EdnsMemory::default();
             assert!(memory.uses_edns(now));
             assert!(memory.record_with_edns(refusal), "{refusal:?}");
-            memory.record_without_edns(EdnsOutcome::Answered, now);
+            memory.record_comparison(refusal, now);
             assert!(!memory.uses_edns(now + WITHOUT_EDNS_FOR / 2));
             assert!(memory.uses_edns(now + WITHOUT_EDNS_FOR));
         }
     }
 
     #[test]
-    fn a_failure_with_and_without_edns_changes_nothing() {
-        let now = Instant::now();
+    fn a_failure_alone_changes_nothing() {
         let mut memory = EdnsMemory::default();
         assert!(memory.record_with_edns(EdnsOutcome::Failed));
-        memory.record_without_edns(EdnsOutcome::Failed, now);
         assert_eq!(memory, EdnsMemory::default());
+    }
+
+    /// The queries for IPv4 and IPv6 run at the same time, and may end in either order.
+    #[test]
+    fn an_answer_with_edns_outweighs_the_failure_of_another_query() {
+        let now = Instant::now();
+        let (answered, failed) = (EdnsOutcome::Answered, EdnsOutcome::Failed);
+        for outcomes in [[answered, failed], [failed, answered]] {
+            let mut memory = EdnsMemory::default();
+            for outcome in outcomes {
+                memory.record_comparison(outcome, now);
+            }
+            assert!(memory.uses_edns(now), "{outcomes:?}");
+        }
     }
 
     #[test]

@@ -154,12 +154,18 @@ impl NameServer {
             return first;
         }
         let second = self.without_edns.lookup(name.clone(), kind).await;
-        self.memory.lock().record_without_edns(classify(&second), Instant::now().into_std());
-        match classify(&second) {
-            EdnsOutcome::Answered => second,
-            // Both failed: the error of the query with EDNS is more useful.
-            _ => first,
+        if classify(&second) != EdnsOutcome::Answered {
+            // That says nothing about EDNS, and the error of the query with it is more useful.
+            return first;
         }
+        let with_edns = match classify(&first) {
+            // The server may have become ready only after the first query.
+            EdnsOutcome::Failed => self.with_edns.lookup(name.clone(), kind).await,
+            _ => first,
+        };
+        self.memory.lock().record_comparison(classify(&with_edns), Instant::now().into_std());
+        // The answer without EDNS may lack records.
+        if classify(&with_edns) == EdnsOutcome::Answered { with_edns } else { second }
     }
 }
 

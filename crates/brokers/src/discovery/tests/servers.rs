@@ -30,6 +30,23 @@ async fn a_server_without_edns_is_queried_without_it() {
     }
 }
 
+/// Without EDNS, Consul returns three of its records, and does not mark the answer as truncated.
+#[tokio::test]
+async fn a_server_that_fails_only_while_it_starts_is_still_queried_with_edns() {
+    for edns in [Edns::SilentAtFirst, Edns::ServFailAtFirst] {
+        let server = server().await;
+        server.set_edns(edns);
+        server.set_a(NAME, vec![ONE], 0);
+        let settings = if edns == Edns::SilentAtFirst { settings } else { patient };
+        let dns = Resolver::new(&settings(vec![server.addr()]));
+        assert_eq!(dns.lookup_addrs(NAME, 1).await.unwrap(), addrs(&["10.0.0.1:1"]), "{edns:?}");
+        server.set_a("other.test", vec![TWO], 0);
+        let before = server.queries_with_edns();
+        dns.addresses("other.test", true, false, None).await;
+        assert!(server.queries_with_edns() > before, "{edns:?}");
+    }
+}
+
 #[tokio::test]
 async fn a_server_without_edns_among_others_hides_no_answer() {
     let (old, broken) = (server().await, server().await);
