@@ -80,7 +80,7 @@ fn settings(table: &ConfigTable<'_>) -> Option<LoadSettings> {
     let interval = table.key(
         "interval",
         duration(s(1)..=s(HOUR)).or(s(5)),
-        "Time between two requests to a broker.",
+        "Mean time between two requests to a broker. It takes two readings in a row to degrade one.",
     );
     let login = login(table);
     let Url { is_https, port, path: url_path } = url?;

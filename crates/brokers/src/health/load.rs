@@ -31,6 +31,10 @@ const PIECE_BYTES_MAX: usize = 256 << 10;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The part by which the time between two requests varies. EMQX reports its CPU use since the
+/// previous request, so of instances that keep in step, all but one would measure milliseconds.
+const JITTER: f64 = 0.2;
+
 /// `pools.NAME.load`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadSettings {
@@ -85,7 +89,7 @@ pub async fn watch_loads(
             }
             continue;
         };
-        let next = Instant::now() + current.interval;
+        let next = Instant::now() + jittered(current.interval, &mut fastrand::Rng::new());
         let (endpoints, pool) = {
             let snapshot = snapshot.borrow_and_update();
             let serving = snapshot.endpoints.iter().filter(|view| view.serves());
@@ -115,6 +119,10 @@ pub async fn watch_loads(
             }
         }
     }
+}
+
+fn jittered(interval: Duration, random: &mut fastrand::Rng) -> Duration {
+    interval.mul_f64(1.0 - JITTER + 2.0 * JITTER * random.f64())
 }
 
 /// Queries all endpoints. Returns what an operator has to know: why loads are missing, and the failure of one endpoint.
@@ -352,6 +360,22 @@ mod tests {
             assert!(refused.contains(advice), "{refused}");
             assert!(!refused.contains("hunter2"));
         }
+    }
+
+    #[test]
+    fn instances_that_start_together_do_not_stay_in_step() {
+        let interval = Duration::from_secs(5);
+        let mut randoms = [1, 2].map(fastrand::Rng::with_seed);
+        let mut times = [Duration::ZERO; 2];
+        let mut in_step = 0;
+        for _ in 0..1000 {
+            for (time, random) in times.iter_mut().zip(&mut randoms) {
+                *time += jittered(interval, random);
+            }
+            in_step += u32::from(times[0].abs_diff(times[1]) < Duration::from_millis(50));
+        }
+        assert!(in_step < 20, "{in_step}");
+        assert!(times.iter().all(|time| (*time / 1000).abs_diff(interval) < interval / 50));
     }
 
     #[test]

@@ -45,6 +45,25 @@ impl BrokerLoad {
     }
 }
 
+/// The last two loads of a broker. One reading proves nothing: EMQX reports its CPU use since the
+/// previous request, whoever made it, and over a few milliseconds that is either 0 or 100 %.
+#[derive(Clone, Copy, Debug)]
+struct LoadReadings {
+    latest: BrokerLoad,
+    previous: Option<BrokerLoad>,
+    expires_at: Instant,
+}
+
+impl LoadReadings {
+    fn lower(self) -> Option<BrokerLoad> {
+        Some(BrokerLoad { value: self.latest.value.min(self.previous?.value), ..self.latest })
+    }
+
+    fn higher(self) -> Option<f64> {
+        Some(self.latest.value.max(self.previous?.value))
+    }
+}
+
 /// The share of new connections that an endpoint gets, in quarters: one to four.
 ///
 /// It does not multiply the weight. Under least connections and with clients that stay for days, an endpoint with a quarter would then get
@@ -121,8 +140,7 @@ pub struct ShareChange {
 #[derive(Clone, Debug, Default)]
 struct EndpointRecord {
     latency: LatencyRecord,
-    /// With the time when it expires.
-    load: Option<(BrokerLoad, Instant)>,
+    load: Option<LoadReadings>,
     /// Its own factor. `published` is relative to the best endpoint.
     own: ShareFactor,
     published: ShareFactor,
@@ -151,15 +169,16 @@ impl MeasureExcess {
 }
 
 impl EndpointRecord {
-    fn load(&self, now: Instant) -> Option<BrokerLoad> {
-        self.load.filter(|(_, expires_at)| now < *expires_at).map(|load| load.0)
+    fn load(&self, now: Instant) -> Option<LoadReadings> {
+        self.load.filter(|readings| now < readings.expires_at)
     }
 
     /// Sets its own factor from its measures and the medians of the pool. Returns the reason.
     fn compare(&mut self, load: Option<f64>, now: Instant) -> SlownessCause {
+        let own_load = self.load(now).and_then(LoadReadings::lower);
         let measures = [
             self.latency.range().map(MeasureExcess::of_latency),
-            self.load(now).zip(load).map(|(own, median)| MeasureExcess::of_load(own, median)),
+            own_load.zip(load).map(|(own, median)| MeasureExcess::of_load(own, median)),
         ];
         let worst = |by: fn(&MeasureExcess) -> f64| {
             measures.into_iter().flatten().max_by(|a, b| by(a).total_cmp(&by(b)))
@@ -216,7 +235,9 @@ impl Slowness {
         // Invalid values from a broker must not enter the formulas.
         if load.value.is_finite() && load.value >= 0.0 {
             let expires_at = now + every.saturating_mul(LOADS_MISSED);
-            self.records.entry(endpoint).or_default().load = Some((load, expires_at));
+            let record = self.records.entry(endpoint).or_default();
+            let previous = record.load(now).map(|readings| readings.latest);
+            record.load = Some(LoadReadings { latest: load, previous, expires_at });
         }
     }
 
@@ -238,7 +259,8 @@ impl Slowness {
 
     /// Returns the endpoints whose factor has changed, at any time.
     pub fn update_shares(&mut self, now: Instant) -> Vec<ShareChange> {
-        let load = median(self.records.values().filter_map(|one| Some(one.load(now)?.value)));
+        // One low reading of the others must not make an endpoint seem loaded, either.
+        let load = median(self.records.values().filter_map(|one| one.load(now)?.higher()));
         let worst: Vec<SlownessCause> =
             self.records.values_mut().map(|record| record.compare(load, now)).collect();
         let best = self.records.values().map(|record| record.own).max();

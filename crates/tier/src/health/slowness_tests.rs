@@ -76,6 +76,15 @@ impl Fixture {
         given
     }
 
+    /// Records one reading of each broker's CPU use, and waits until the next one is due.
+    fn read_cpu(&mut self, percents: &[f64]) {
+        for (index, percent) in percents.iter().enumerate() {
+            let load = BrokerLoad::percent(*percent);
+            self.slowness.record_load(endpoint(index), load, 5 * SECOND, self.now);
+        }
+        (0..5).for_each(|_| self.evaluate());
+    }
+
     fn quarters(&self) -> Vec<u8> {
         self.factors.iter().map(|factor| factor.0).collect()
     }
@@ -247,7 +256,7 @@ fn a_load_is_compared_with_the_others_and_expires_after_three_missed_reports() {
 fn the_best_endpoint_keeps_its_whole_share_when_all_are_degraded() {
     let mut pool = Fixture::new(2);
     let now = pool.now;
-    for (index, load) in [(0, 0.0), (1, 3.5)] {
+    for (index, load) in [(0, 0.0), (1, 3.5)].repeat(2) {
         pool.slowness.record_load(endpoint(index), BrokerLoad::number(load), 1000 * SECOND, now);
     }
     pool.run(60, 300, &[600.0, GOOD]);
@@ -260,18 +269,41 @@ fn the_best_endpoint_keeps_its_whole_share_when_all_are_degraded() {
 fn some_percent_of_cpu_more_than_the_others_are_no_load() {
     for (loads, quarters) in [([1.4, 1.6, 4.1], [4; 3]), ([20.0, 22.0, 90.0], [4, 4, 2])] {
         let mut pool = Fixture::new(3);
-        let now = pool.now;
-        for (index, load) in (0..).zip(loads) {
-            pool.slowness.record_load(
-                endpoint(index),
-                BrokerLoad::percent(load),
-                1000 * SECOND,
-                now,
-            );
-        }
-        for _ in 0..30 {
-            pool.evaluate();
-        }
+        (0..6).for_each(|_| pool.read_cpu(&loads));
         assert_eq!(pool.quarters(), quarters, "{loads:?}");
     }
+}
+
+#[test]
+fn one_reading_of_a_load_degrades_no_endpoint() {
+    for (usual, once) in [
+        ([1.0, 1.4, 1.2], [1.0, 100.0, 1.2]),
+        // The others seem idle for a moment.
+        ([60.0; 3], [0.0, 60.0, 0.0]),
+    ] {
+        let mut pool = Fixture::new(3);
+        for _ in 0..5 {
+            pool.read_cpu(&once);
+            pool.read_cpu(&usual);
+        }
+        assert_eq!(pool.changes, [], "{once:?}");
+    }
+}
+
+#[test]
+fn a_reading_that_has_expired_confirms_no_load() {
+    let mut pool = Fixture::new(3);
+    pool.read_cpu(&[1.0, 1.0, 100.0]);
+    (0..2).for_each(|_| pool.read_cpu(&[1.0, 1.0]));
+    pool.read_cpu(&[1.0, 1.0, 100.0]);
+    assert_eq!(pool.changes, []);
+}
+
+#[test]
+fn two_high_readings_degrade_an_endpoint_and_one_low_reading_restores_it() {
+    let mut pool = Fixture::new(3);
+    (0..2).for_each(|_| pool.read_cpu(&[1.0, 100.0, 1.0]));
+    assert_eq!(pool.quarters(), [4, 1, 4]);
+    pool.read_cpu(&[1.0; 3]);
+    assert_eq!(pool.quarters(), [4; 3]);
 }
