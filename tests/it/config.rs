@@ -317,6 +317,7 @@ fn the_routing_probe_needs_a_plain_topic_and_has_a_login_with_any_probe() {
         "routing.topic = '/'",
         "routing.topic = 'lb/#'",
         "routing.topic = '$share/group/lb'",
+        "routing.topic = '$q/lb'",
     ] {
         assert!(load(wrong).is_err(), "{wrong}");
     }

@@ -157,7 +157,7 @@ async fn a_member_of_a_share_group_is_not_held() {
     let broker = broker().await;
     let rig = Rig::start_with(&[broker.addr()], "", "", &hold("1m"));
     rig.wait_eligible(1).await;
-    for filter in ["$share/workers/jobs", "$queue/jobs", "$exclusive/jobs"] {
+    for filter in ["$share/workers/jobs", "$queue/jobs", "$q/jobs", "$exclusive/jobs"] {
         let connect = with_will(Version::V311, "worker");
         let mut client = Client::connect(&rig.plain(), &connect).await.unwrap();
         client.subscribe(filter, 1).await.unwrap();

@@ -51,7 +51,7 @@ fn topic(value: &ConfigValue<'_>) -> Option<String> {
     if topic.is_empty() || topic.contains(['#', '+']) || topic.contains(char::is_control) {
         return value.wrong("not a prefix of topics", allowed);
     }
-    if topic.starts_with("$share/") || topic.starts_with("$queue/") {
+    if ["$share/", "$queue/", "$q/"].iter().any(|prefix| topic.starts_with(prefix)) {
         return value.wrong("a shared subscription", allowed);
     }
     if topic.len() > TOPIC_BYTES_MAX {

@@ -3,8 +3,9 @@
 /// The packet type of a SUBSCRIBE.
 pub(super) const SUBSCRIBE: u8 = 8;
 
-/// The beginnings of topic filters whose messages go to one subscriber of several: MQTT 5.0 §4.8.2, and two forms of EMQX.
-const SHARING_PREFIXES: [&[u8]; 3] = [b"$share/", b"$queue/", b"$exclusive/"];
+/// The beginnings of topic filters whose messages go to one subscriber of several: MQTT 5.0 §4.8.2, and three forms of EMQX.
+/// `$q/` is that of the message queues of EMQX 6.0.
+const SHARING_PREFIXES: [&[u8]; 4] = [b"$share/", b"$queue/", b"$q/", b"$exclusive/"];
 
 /// A read that only looks like a SUBSCRIBE may be the middle of a long transfer, so only this much of it is searched.
 const GUESSED_BYTES_MAX: usize = 512;
@@ -92,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_shared_subscription_is_found_however_the_stream_is_cut() {
-        for filter in ["$share/g/t", "$queue/t", "$exclusive/t"] {
+        for filter in ["$share/g/t", "$queue/t", "$q/t", "$exclusive/t"] {
             let subscribe = packet(0x82, &["plain/#", filter]);
             for stream in [[b"\xc0\0", &subscribe[..], b"\xc0\0"].concat(), subscribe] {
                 assert!((1..=stream.len()).all(|piece| may_share(&stream, piece)), "{filter}");
@@ -102,7 +103,7 @@ mod tests {
 
     #[test]
     fn other_subscriptions_and_other_packets_are_not_taken_for_one() {
-        assert!(!may_share(&packet(0x82, &["$SYS/#", "share/t", "$shared"]), 100));
+        assert!(!may_share(&packet(0x82, &["$SYS/#", "share/t", "$shared", "$quota/t"]), 100));
         for other in [packet(0x30, &["$share/g/t"]), packet(0x82, &["a/b"])] {
             assert!((1..=other.len()).all(|piece| !may_share(&other, piece)));
         }
