@@ -31,6 +31,8 @@ pub(super) struct MissingSessions {
     pub(super) awaited: usize,
     /// The clients in `awaited`, and those that the command has given up on.
     pub(super) at_risk: usize,
+    /// Closed clients that were forwarded unread. Each may have a kept session, too.
+    pub(super) unread: usize,
 }
 
 /// Follows the members that have had connections to the broker.
@@ -143,6 +145,7 @@ impl EmptyWatch {
                 {
                     sessions.awaited += away.awaited;
                     sessions.at_risk += away.awaited + away.overdue;
+                    sessions.unread += away.unread;
                 }
             } else if is(member, MemberState::Gone) {
                 // No other member knows when its clients are back.
@@ -165,6 +168,7 @@ impl EmptyWatch {
         MissingSessions {
             awaited: self.sessions.values().map(|sessions| sessions.awaited).sum(),
             at_risk: self.sessions.values().map(|sessions| sessions.at_risk).sum(),
+            unread: self.sessions.values().map(|sessions| sessions.unread).sum(),
         }
     }
 
@@ -287,11 +291,11 @@ mod tests {
         watch.record_view(view(
             &json!({ "members": [answered("b"), answered("c")], "sessions": sessions }),
         ));
-        assert_eq!(watch.sessions(), MissingSessions { awaited: 4, at_risk: 6 });
+        assert_eq!(watch.sessions(), MissingSessions { awaited: 4, at_risk: 6, unread: 0 });
         let (gone, earlier) =
             (json!({ "member": "c", "state": "gone" }), json!({ "member": "a", "state": "alive" }));
         watch.record_view(view(&json!({ "members": [earlier, answered("b"), gone] })));
-        assert_eq!(watch.sessions(), MissingSessions { awaited: 0, at_risk: 3 });
+        assert_eq!(watch.sessions(), MissingSessions { awaited: 0, at_risk: 3, unread: 0 });
         assert_eq!(watch.uncounted().collect::<Vec<_>>(), ["a"]);
     }
 
@@ -384,7 +388,7 @@ mod tests {
         watch.record_view(view(&json!({ "members": members, "sessions": sessions })));
         let removed = json!({ "id": "b", "state": "lost", "removed": true });
         watch.record_members(&view(&json!({ "members": [removed] })));
-        assert_eq!(watch.sessions(), MissingSessions { awaited: 0, at_risk: 3 });
+        assert_eq!(watch.sessions(), MissingSessions { awaited: 0, at_risk: 3, unread: 0 });
         let deaf = json!({ "id": "b", "state": "alive", "deaf": true });
         watch.record_members(&view(&json!({ "members": [deaf] })));
         assert_eq!(Vec::from_iter(&watch.silent), ["b"]);

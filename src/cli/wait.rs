@@ -2,7 +2,7 @@
 
 use super::absent::{require_none_lost_elsewhere, warn_of_absent};
 use super::api_client::{Client, ClientError};
-use super::empty::{EmptyRequest, EmptyWatch};
+use super::empty::{EmptyRequest, EmptyWatch, MissingSessions};
 use super::output::plain;
 use super::remote::AdminArgs;
 use super::{counted, eprint_line, print_line};
@@ -156,19 +156,25 @@ impl<'a> DrainWait<'a> {
             eprint_line(&format!("warning: {denials}; `tidegate why CLIENT` shows the cause"));
         }
         let denied = self.watch.closed_clients(|view| view.denied);
-        let at_risk = self.watch.sessions().at_risk;
-        if is_json {
-            return print_line(
-                &json!({ "endpoint": endpoint, "connections": 0, "sessions_at_risk": at_risk, "denied": denied })
-                    .to_string(),
-            );
+        let MissingSessions { at_risk, unread, .. } = self.watch.sessions();
+        if unread > 0 {
+            let clients = counted(unread as u64, "client");
+            eprint_line(&format!(
+                "warning: closed {clients} that tidegate forwards unread, by TLS passthrough, protocol = \"tcp\" or legacy_pool: \
+                 their wills are not held, and their persistent sessions are not counted (docs/wills.md#clients-that-are-not-held)"
+            ));
         }
-        let why = if at_risk > 0 {
-            ": closed, and not seen on another broker since; clients with a new id or with enhanced authentication are never seen, and may be back"
-        } else {
-            ""
-        };
-        print_line(&format!("{} at risk{why}", counted(at_risk as u64, "persistent session")))
+        if is_json {
+            let result = json!({
+                "endpoint": endpoint,
+                "connections": 0,
+                "sessions_at_risk": at_risk,
+                "unread": unread,
+                "denied": denied,
+            });
+            return print_line(&result.to_string());
+        }
+        print_line(&risk_line(at_risk, unread))
     }
 
     fn is_complete(&self, state: DrainState) -> bool {
@@ -181,6 +187,18 @@ impl<'a> DrainWait<'a> {
     /// Only `empty` closes clients, and waits for them to come back.
     fn awaited_sessions(&self) -> usize {
         if self.request.is_some() { self.watch.sessions().awaited } else { 0 }
+    }
+}
+
+/// The last line of `empty`. `unread`: the closed clients whose sessions are unknown.
+fn risk_line(at_risk: usize, unread: usize) -> String {
+    const WHY: &str = "closed, and not seen on another broker since; clients with a new id or with enhanced authentication are never seen, and may be back";
+    let sessions = counted(at_risk as u64, "persistent session");
+    match (at_risk, unread) {
+        (0, 0) => format!("{sessions} at risk"),
+        (_, 0) => format!("{sessions} at risk: {WHY}"),
+        (0, _) => format!("an unknown number of persistent sessions at risk, up to {unread}"),
+        _ => format!("{sessions} at risk, and up to {unread} more that are not counted: {WHY}"),
     }
 }
 
@@ -206,6 +224,7 @@ pub(super) fn wait(
                 left = counted(now.connections, "connection");
                 let may_be_held = request.is_some()
                     && now.connections > 0
+                    && wait.watch.sessions().unread == 0
                     && wait.moved_at.elapsed() >= HELD_AFTER;
                 let why = if may_be_held { HELD } else { "" };
                 let text = format!("{left} left on {broker}{why}{}", wait.notes());
@@ -295,6 +314,19 @@ impl Progress {
 mod tests {
     use super::*;
     use crate::cli::output::view;
+
+    #[test]
+    fn no_session_is_at_risk_only_if_all_closed_clients_were_read() {
+        for (at_risk, unread, beginning) in [
+            (0, 0, "0 persistent sessions at risk"),
+            (1, 0, "1 persistent session at risk: closed"),
+            (0, 7, "an unknown number of persistent sessions at risk, up to 7"),
+            (2, 7, "2 persistent sessions at risk, and up to 7 more"),
+        ] {
+            let line = risk_line(at_risk, unread);
+            assert!(line.starts_with(beginning), "{line}");
+        }
+    }
 
     #[test]
     fn connections_are_those_of_the_pools_that_were_drained() {

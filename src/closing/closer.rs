@@ -21,6 +21,7 @@ use tidegate_tier::closing::down::AskedHosts;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
 use tidegate_tier::closing::rate::PeerJobs;
 use tidegate_tier::closing::table::{JobRequest, JobTable, STEP};
+use tidegate_tier::closing::unread::UnreadCloses;
 use tokio::sync::Notify;
 
 /// How often an instance without jobs checks for brokers that are down or have vanished, fallbacks that end, and removed pools.
@@ -59,6 +60,8 @@ pub(crate) struct Closer {
     pub(crate) tasks: Tasks,
     /// Locked before any registry. The admin thread reads it, so no connections are visited under it.
     pub(super) table: Mutex<JobTable<SelectedConnection, JobRule>>,
+    /// No other lock is taken under it.
+    pub(super) unread: Mutex<UnreadCloses>,
     submitted: Notify,
 }
 
@@ -90,6 +93,7 @@ impl Closer {
             wills,
             tasks,
             table,
+            unread: Mutex::default(),
             submitted: Notify::new(),
         }
     }

@@ -85,17 +85,21 @@ impl Closer {
                 .map(|running| JobKey::of_pool(JobCause::Empty, running.pool.name()))
                 .filter_map(|key| self.table.lock().returns(&key.with_target(endpoint)).copied())
                 .collect();
+            let unread = self.unread.lock().count(*endpoint, now());
             SessionsView {
                 instance: instance.to_owned(),
                 endpoint: (*endpoint).into(),
                 awaited,
                 overdue,
+                unread,
                 returning: returns.iter().map(|returns| returns.returning(now())).sum(),
                 denied: returns.iter().map(Returns::denied).sum(),
             }
         });
         views
-            .filter(|view| view.awaited + view.overdue + view.returning + view.denied > 0)
+            .filter(|view| {
+                view.awaited + view.overdue + view.unread + view.returning + view.denied > 0
+            })
             .collect()
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tidegate_brokers::pool::Pool;
 use tidegate_relay::listener::WorkerSlot;
 use tidegate_relay::relay::{ChosenConnection, ConnectionView};
+use tidegate_runtime::clock::now;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::job::JobCause;
 use tidegate_tier::endpoint::EndpointId;
@@ -185,7 +186,14 @@ impl Closer {
     /// `false`: the connection has ended, or another job was first.
     pub(super) fn close(&self, cause: JobCause, connection: &SelectedConnection) -> bool {
         let registry = &self.worker_slots[connection.worker].registry;
-        registry.close_chosen(&connection.chosen, close_reason(cause))
+        let reason = close_reason(cause);
+        let is_emptied = reason == CloseReason::Emptied;
+        let unread_on = is_emptied.then(|| connection.chosen.unread_endpoint()).flatten();
+        let is_closed = registry.close_chosen(&connection.chosen, reason);
+        if let Some(broker) = unread_on.filter(|_| is_closed) {
+            self.unread.lock().record(broker, now());
+        }
+        is_closed
     }
 }
 

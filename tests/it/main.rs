@@ -66,6 +66,7 @@ mod tls_keys;
 mod tls_terminator;
 mod tokens;
 mod top;
+mod unread;
 mod validator;
 mod vanished;
 mod version;

@@ -63,6 +63,12 @@ impl ChosenConnection {
         self.connection.details().broker_key(self.origin())
     }
 
+    /// The broker of a connection that is forwarded unread. `None`: its CONNECT was read.
+    pub fn unread_endpoint(&self) -> Option<EndpointId> {
+        let details = self.connection.details();
+        details.endpoint.filter(|_| details.level.is_none())
+    }
+
     /// The key of its client id, by which the client's return is recognised, and when the connection began.
     pub fn client_key(&self) -> Option<(WillKey, Instant)> {
         let id = self.connection.details().keys(self.connection.origin()).id?;

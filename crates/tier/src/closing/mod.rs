@@ -22,4 +22,5 @@ mod schedule;
 pub mod stop;
 pub mod table;
 pub mod unfit;
+pub mod unread;
 pub mod vanished;
