@@ -27,6 +27,7 @@ mod generated;
 mod goodbye;
 mod hold;
 mod import;
+mod import_advice;
 mod init;
 mod keep_alive;
 mod legacy_pool;

@@ -26,6 +26,7 @@ mod ranges;
 mod resolver;
 mod sources;
 mod time;
+mod unread;
 mod value;
 mod websocket;
 mod writer;

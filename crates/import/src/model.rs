@@ -7,7 +7,7 @@ use crate::note::{LeftOutLines, Note, NoteLevel, Notes, SourcePos};
 use crate::resolver::{self, DraftResolver};
 use crate::sources::{FileAccess, InputFiles};
 use crate::value::{TomlTable, TomlValue};
-use crate::{conflicts, dashboard};
+use crate::{conflicts, dashboard, unread};
 use std::collections::{HashMap, HashSet};
 
 /// Maximum number of ports in a range such as `1883-1890`.
@@ -56,6 +56,13 @@ pub(crate) enum DraftProtocol {
     Tcp,
     /// `tls = "passthrough"`
     Passthrough,
+}
+
+impl DraftProtocol {
+    /// Whether tidegate forwards the clients' bytes without reading MQTT.
+    pub(crate) const fn is_unread(self) -> bool {
+        matches!(self, Self::Tcp | Self::Passthrough)
+    }
 }
 
 #[derive(Clone, Default)]
@@ -315,7 +322,7 @@ impl<'f> DraftConfig<'f> {
     }
 
     /// The pools that a listener's clients can reach.
-    fn pools_of(&self, listener: &DraftListener) -> Vec<&DraftPool> {
+    pub(crate) fn pools_of(&self, listener: &DraftListener) -> Vec<&DraftPool> {
         let own = listener.pool_names().into_iter().filter_map(|name| self.pool(name));
         let with_fallback = own
             .flat_map(|pool| [Some(pool), pool.fallback.as_ref().and_then(|name| self.pool(name))]);
@@ -359,6 +366,7 @@ impl<'f> DraftConfig<'f> {
         dashboard::report(self);
         conflicts::tickets(self);
         self.drop_unusable_affinity();
+        unread::report(self);
         self.drop_unused_pools();
         conflicts::limits(self);
         resolver::apply(self);
@@ -398,15 +406,18 @@ impl<'f> DraftConfig<'f> {
     /// Affinity by a field of the CONNECT only works where it is read.
     fn drop_unusable_affinity(&mut self) {
         for entry in &mut self.entries {
-            if let DraftEntry::Listener(listener) = entry
-                && matches!(listener.protocol, DraftProtocol::Tcp | DraftProtocol::Passthrough)
-                && let Some(index) = self.by_name.get(&listener.pool)
-                && let Some(pool) = self.pools.get_mut(*index)
-                && pool.needs_connect()
-            {
-                pool.remove_affinity();
-                let text = "affinity needs the CONNECT, which is not read on this listener: any broker may get a client";
-                listener.notes.todo(listener.pos, &listener.origin, text);
+            let DraftEntry::Listener(listener) = entry else { continue };
+            if !listener.protocol.is_unread() {
+                continue;
+            }
+            let names = listener.pool_names().into_iter();
+            let indices: Vec<_> = names.filter_map(|name| self.by_name.get(name)).collect();
+            for index in indices {
+                if let Some(pool) = self.pools.get_mut(*index).filter(|pool| pool.needs_connect()) {
+                    pool.remove_affinity();
+                    let text = "affinity needs the CONNECT, which is not read on this listener: any broker may get a client";
+                    listener.notes.todo(listener.pos, &listener.origin, text);
+                }
             }
         }
     }

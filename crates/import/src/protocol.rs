@@ -13,7 +13,7 @@ pub(crate) const ONE_PATH: &str =
 /// The comment for a port that also has other web traffic.
 pub(crate) const SHARED_PORT: &str = "has other web traffic, too: the former proxy has to keep this port and forward the WebSocket to tidegate on another one (docs/behind-a-balancer.md)";
 
-const PORTS_DISAGREE: &str = "this port and the brokers' port suggest different protocols: forwarded without reading, as before. If clients speak plain MQTT here, remove protocol; if TLS ends at the brokers, replace it with tls = \"passthrough\"";
+const PORTS_DISAGREE: &str = "this port and the brokers' port suggest different protocols, so protocol is \"tcp\". If TLS ends at the brokers, replace it with tls = \"passthrough\"";
 
 /// WebSocket ports of EMQX, Mosquitto, `RabbitMQ` and `HiveMQ`. Web applications use them, too.
 const WEBSOCKET_PORTS: [u16; 5] = [8083, 8084, 9001, 15_675, 8000];
@@ -49,6 +49,49 @@ pub(crate) fn is_mqtt_over_websocket(pool: &DraftPool, path: &str, upgrades: boo
 
 /// Sets the protocol of a listener that has its pools, and explains the choice if it is not obvious. `known`: the source reads it.
 pub(crate) fn set(
+    listener: &mut DraftListener,
+    what: &str,
+    known: Option<DraftProtocol>,
+    config: &DraftConfig<'_>,
+) {
+    choose(listener, what, known, config);
+    report_contradiction(listener, what, config);
+}
+
+/// Writes a TODO if the source suggests plain MQTT, and the brokers' port another protocol.
+fn report_contradiction(listener: &mut DraftListener, what: &str, config: &DraftConfig<'_>) {
+    let has_tls = listener.settings.has("tls");
+    for pool in config.pools_of(listener) {
+        let Some((port, other)) = other_protocol(has_tls, pool) else { continue };
+        let doubt = format!("the brokers' port {port} is usually one for {other}");
+        let text = match listener.protocol {
+            DraftProtocol::Mqtt => format!(
+                "{doubt}, but this listener expects plain MQTT and refuses other clients. If clients speak {other} here, set protocol = \"tcp\", and remove the settings that need the CONNECT, such as affinity"
+            ),
+            DraftProtocol::Tcp if pool.needs_connect() => format!(
+                "{doubt}, where the source could not read the CONNECT for its affinity, so protocol is \"tcp\". If clients speak plain MQTT here, remove protocol, and set affinity in the pool"
+            ),
+            _ => continue,
+        };
+        listener.notes.todo(listener.pos, what, text);
+    }
+}
+
+/// The brokers' port and its usual protocol, if that is one which clients have to speak themselves,
+/// and not plain MQTT. `has_tls`: the listener terminates TLS.
+fn other_protocol(has_tls: bool, pool: &DraftPool) -> Option<(u16, &'static str)> {
+    let ports = pool.ports();
+    if ports.contains(&1883) {
+        return None;
+    }
+    let passes_tls = !has_tls && !pool.settings.has("tls");
+    ports.into_iter().find_map(|port| match port {
+        8883 => passes_tls.then_some((port, "TLS")),
+        _ => WEBSOCKET_PORTS.contains(&port).then_some((port, "WebSocket")),
+    })
+}
+
+fn choose(
     listener: &mut DraftListener,
     what: &str,
     known: Option<DraftProtocol>,
@@ -108,8 +151,13 @@ pub(crate) fn guess(
     let passes_tls = !has_tls && !pool.settings.has("tls");
     let is_service = pool.names.iter().any(|name| name.starts_with("dns+srv://_mqtt."));
     let probes_mqtt = pool.settings.get("health.probe") == Some(&"mqtt".into());
-    if pool.needs_connect() || is_service || has_port(&[1883]) {
+    if is_service || has_port(&[1883]) {
         return (DraftProtocol::Mqtt, None);
+    }
+    if pool.needs_connect() {
+        // A line for affinity is often copied to ports of TLS or WebSocket, where it has no effect.
+        let is_copied = port != Some(1883) && other_protocol(has_tls, pool).is_some();
+        return (if is_copied { DraftProtocol::Tcp } else { DraftProtocol::Mqtt }, None);
     }
     if has_port(&[8883]) {
         return (if passes_tls { DraftProtocol::Passthrough } else { DraftProtocol::Mqtt }, None);
@@ -117,11 +165,7 @@ pub(crate) fn guess(
     if probes_mqtt {
         return (DraftProtocol::Mqtt, None);
     }
-    if has_port(&WEBSOCKET_PORTS) {
-        let text = "WebSocket: forwarded without reading, as before; with protocol = \"mqtt-ws\", tidegate reads the CONNECTs (docs/websocket.md)";
-        return (DraftProtocol::Tcp, Some(text));
-    }
-    if has_dashboard_port(pool) {
+    if has_websocket_port(pool) || has_dashboard_port(pool) {
         return (DraftProtocol::Tcp, None);
     }
     if port == Some(8883) && passes_tls {
@@ -131,9 +175,7 @@ pub(crate) fn guess(
     if matches!(port, Some(1883 | 8883)) {
         return (DraftProtocol::Mqtt, None);
     }
-    let text =
-        "no port of MQTT: forwarded without reading; if clients speak MQTT here, remove protocol";
-    (DraftProtocol::Tcp, Some(text))
+    (DraftProtocol::Tcp, None)
 }
 
 /// A name for a listener whose source has none.

@@ -300,7 +300,7 @@ impl<'a> Port<'a> {
         listener: &mut DraftListener,
         config: &mut DraftConfig<'_>,
     ) {
-        if matches!(listener.protocol, DraftProtocol::Tcp | DraftProtocol::Passthrough) {
+        if listener.protocol.is_unread() {
             rules.settings.remove("preface_timeout");
         } else if rules.settings.has("preface_timeout") && listener.settings.has("tls") {
             // Set the default explicitly, because a written `preface_timeout` would otherwise limit

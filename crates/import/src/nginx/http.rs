@@ -28,6 +28,9 @@ const NO_EFFECT: &str = "absolute_redirect add_header add_trailer aio alias auth
 const OWN_HEADERS: &str =
     "connection host remote-host sec-websocket-* upgrade x-forwarded-* x-nginx-proxy x-real-ip";
 
+/// Each connection makes one request, so a limit of requests is one of connects.
+const LIMIT_REQ: &str = "has no exact counterpart, and decides which clients are served. The nearest key is source.connects_per_second in the listener: it counts by client address, and allows a burst of one second";
+
 /// A location that forwards MQTT over WebSocket.
 struct Location<'t> {
     statement: &'t Statement,
@@ -246,6 +249,9 @@ impl Location<'_> {
                 .choose_for(pass, host, listener);
         }
         listen::access(ledger, definitions, listener, config);
+        for line in ledger.all(&["limit_req"]).into_iter().filter(|line| line.word(1) != "off") {
+            line.close("limit_req", LIMIT_REQ);
+        }
         ledger.ignore(has_no_effect);
     }
 
