@@ -65,7 +65,7 @@ pub(crate) fn api_key_problem(pool: &Pool) -> Option<Problem> {
         "empty_evacuating_after of pool {} cannot work: the brokers' API does not say why a node wants no clients ({refusal})",
         pool.name()
     );
-    let advice = "check that EMQX has the API key in load.token_file; from EMQX 6.0.3, status 403 means that it lacks the scope \
+    let advice = "check that EMQX has the API key in load.token_file; if your EMQX has scopes, status 403 means that it lacks the scope \
                   cluster_operations; until then, an evacuation moves no client and publishes all wills";
     let problem = Problem::new(ProblemCause::ApiKeyRefused, Severity::Warn, text, advice);
     Some(Problem { pool: Some(pool.name().to_owned()), ..problem })

@@ -32,7 +32,7 @@ class Node(Link):
         self.process = None
         # Only instances whose names begin like this see it.
         self.seen_by = b"lb-"
-        # The API key has the scope `cluster_operations`, which EMQX demands from 6.0.3 (emqx_node_rebalance_api.erl).
+        # The API key has the scope `cluster_operations`, which EMQX demands if it has scopes (emqx_node_rebalance_api.erl).
         self.has_scope = True
 
     async def start(self, bed):

@@ -1,7 +1,7 @@
 //! Finds out why a broker wants no new clients, for `empty_evacuating_after`.
 //!
 //! EMQX's availability check answers 503 in an evacuation, which closes all clients of the node, and on a donor of a rebalance, which
-//! closes only some. Its API tells them apart, but needs a key, which from 6.0.3 must have the scope `cluster_operations`.
+//! closes only some. Its API tells them apart, but needs a key, which must have the scope `cluster_operations` in versions with scopes.
 //! Without a key, every such answer counts as an evacuation.
 
 use super::LoadSettings;
@@ -111,7 +111,7 @@ async fn query_all(
                 Ok(status) if status["process"] == "rebalance" => EvacuationKind::Rebalance,
                 Ok(_) => EvacuationKind::Unknown("it names no evacuation".to_owned()),
                 Err(error @ ProbeError::Unauthorized(_)) => EvacuationKind::Unknown(format!(
-                    "{error}, or the key lacks the scope cluster_operations (from EMQX 6.0.3)"
+                    "{error}, or the key lacks the scope cluster_operations (if your EMQX has scopes)"
                 )),
                 Err(error) => EvacuationKind::Unknown(error.to_string()),
             };
