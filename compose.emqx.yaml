@@ -1,6 +1,8 @@
 # Replaces the brokers of the test cluster with three EMQX nodes:
 #   docker compose -f compose.yaml -f compose.emqx.yaml up
 #
+# From 5.9 on, EMQX forms no cluster without a licence, so use one node, 5.8, or a licence (docs/emqx.md).
+#
 # The nodes have the settings of deploy/compose.yaml, which explains them, and the instances use its configuration file.
 # EMQX's dashboard is at http://127.0.0.1:18084, because a broker on this host may have port 18083.
 

@@ -3,7 +3,7 @@
 # Works with Compose 1.29 and with the plugin. There is no "version", because the plugin warns about it.
 
 x-emqx: &emqx
-  # From 5.9 on, EMQX needs a commercial licence to form a cluster.
+  # From 5.9 on, EMQX forms no cluster without a licence, so use one node, 5.8, or a licence (docs/emqx.md).
   image: "${EMQX_IMAGE:-emqx/emqx:5.8.9}"
   healthcheck:
     test: ["CMD", "/opt/emqx/bin/emqx", "ctl", "status"]

@@ -96,6 +96,7 @@ fn the_comments_for_emqx_work_alone_and_together_when_they_are_uncommented() {
     let (code, steps, _) =
         init(&folder, "tier", "--emqx --brokers emqx:1883 --tier 192.0.2.5,192.0.2.6");
     assert!(code == Some(0) && steps.contains("port 18083"), "{steps}");
+    assert!(steps.contains("licence") && steps.contains("health.routing.topic"), "{steps}");
     for secret in ["probe.password", "emqx.token"] {
         let metadata = folder.path().join("tier").join(secret).metadata().unwrap();
         assert_eq!(metadata.permissions().mode() & 0o777, 0o600, "{secret}");

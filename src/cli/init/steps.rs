@@ -13,7 +13,10 @@ const UPGRADE: &str = "To upgrade an instance, start the new binary with the sam
 /// Follows the steps after `--emqx`.
 pub(super) const EMQX: &str = "\nThe instances need to reach port 18083 of each EMQX node. The end of each file has the settings\n\
                                that need a change in EMQX, as comments, and probe.password and emqx.token are their secrets.\n\
-                               docs/guide/5-emqx.md explains them.";
+                               docs/guide/5-emqx.md explains them.\n\n\
+                               From 5.9 on, EMQX forms no cluster without a licence, so use one node, 5.8, or a licence.\n\
+                               Nodes that have not joined are up, but exchange no messages. To see them, turn on the\n\
+                               routing probe: uncomment health.routing.topic and the two lines after it.";
 
 /// The folder, as words of a shell.
 pub(super) struct FolderNames {
