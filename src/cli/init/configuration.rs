@@ -11,7 +11,7 @@ use super::plan::{PlannedInstance, PortUse, TierPlan};
 /// - With `flapping_detect`, EMQX bans a client id after 15 connects in a minute.
 /// - `RabbitMQ` refuses a login only after 3 s.
 /// - Probes are rarer and longer than by default, so two failures are enough.
-const ANY_BROKER: &str = r#"health.probe = "mqtt" # a refused login counts as up; if brokers log it, set health.username and health.password_file
+const ANY_BROKER: &str = r#"health.probe = "mqtt" # a refused login counts as up; if brokers log it, or limit failed logins and would block this host, set health.username and health.password_file
 health.version = 4
 health.interval = "5s"
 health.timeout = "4s"
