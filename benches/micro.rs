@@ -160,7 +160,7 @@ fn pick<const MEMBERS: usize>(bencher: divan::Bencher<'_, '_>, endpoint_count: u
     bencher.bench_local(|| fixture.churn(None));
 }
 
-/// The same with affinity by client id.
+/// Picks among this many endpoints with affinity by client id, with a new id each time.
 #[divan::bench(args = ENDPOINTS)]
 fn pick_sticky(bencher: divan::Bencher<'_, '_>, endpoint_count: usize) {
     let mut fixture = PickerFixture::new(endpoint_count, 3, Affinity::ClientId);

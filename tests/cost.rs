@@ -51,7 +51,7 @@ const READ_TIMEOUT: Duration = support::wait::DEADLINE;
 const TLS_ALLOCATIONS_PER_MESSAGE: usize = 4;
 /// Heap bytes of a joined connection: its session and its entry in the registry. The measured value (506) plus 10 %.
 const PLAIN_BYTES_MAX: usize = 556;
-/// The same plus rustls' state (measured: 2810).
+/// Heap bytes of a joined connection with TLS, including rustls' state (measured: 2810).
 const TLS_BYTES_MAX: usize = 3090;
 
 fn allocations() -> usize {

@@ -36,7 +36,7 @@ struct Endpoint {
 /// Counts a client until it is dropped.
 struct CountGuard {
     endpoint: Arc<Endpoint>,
-    /// Of a client with a will: its id, and when it connected.
+    /// The id of a client that has a will, and when it connected.
     with_will: Option<String>,
     has_disconnected: bool,
 }

@@ -49,14 +49,15 @@ pub(super) struct JobRule {
     next_batch: Option<Arc<Mutex<NextBatch>>>,
 }
 
-/// See the module. Jobs may be submitted from any thread.
+/// Runs the jobs that close connections on purpose. Jobs may be submitted from any thread.
 pub(crate) struct Closer {
     pub(super) worker_slots: Arc<[WorkerSlot]>,
     pub(super) pools: PoolSet,
     pub(super) listeners: ActiveListeners,
     pub(super) active_config: ConfigReceiver,
     pub(crate) wills: Arc<Wills>,
-    /// Those of its own thread. A visit of a million connections takes longer than the pause between two heartbeats.
+    /// The tasks of the closer's own thread. On the control thread, a visit of a million
+    /// connections would take longer than the pause between two heartbeats.
     pub(crate) tasks: Tasks,
     /// Locked before any registry. The admin thread reads it, so no connections are visited under it.
     pub(super) table: Mutex<JobTable<SelectedConnection, JobRule>>,
@@ -98,7 +99,7 @@ impl Closer {
         }
     }
 
-    /// Never returns.
+    /// Watches for causes of jobs, and runs the jobs step by step. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut removed_pools, mut level_timer) = (RemovedPools::default(), LevelTimer::new());
         let mut logged_obstacles = BTreeMap::new();
@@ -108,7 +109,7 @@ impl Closer {
         loop {
             let wakeup = self.wakeup_if_calm();
             self.record_returns();
-            // Before the selections, so that none finds them again.
+            // Close the announced connections before selecting, so that no job selects them again.
             self.close_announced(&mut announced);
             if now() >= select_at {
                 self.select_again();
@@ -137,7 +138,8 @@ impl Closer {
         }
     }
 
-    /// Comes before any job is submitted, because returns that arrived during a sleep belong to jobs that have ended.
+    /// Passes the clients that have come back to their jobs. Call it before any job is submitted,
+    /// because returns that arrived during a sleep belong to jobs that have ended.
     pub(super) fn record_returns(&self) {
         for outcome in self.wills.take_moves() {
             self.table.lock().record_return(outcome);

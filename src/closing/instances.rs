@@ -111,7 +111,7 @@ fn loads(
             entries.any(|entry| *entry.member == *name && entry.standing <= Standing::Levelling)
         })
     };
-    // Its clients are not in the count of its instance.
+    // The clients of an old process are not in the count of its instance, so the loads are unknown.
     if view.as_ref().is_some_and(|view| view.counting().any(Member::is_old_process)) {
         return Err(InstanceObstacle::Members);
     }

@@ -19,7 +19,8 @@ const INTERVAL_PER_CONNECTION: Duration = Duration::from_micros(20);
 
 /// Which connections a job closes for as long as it lasts.
 pub(super) enum Selector {
-    /// Those of one broker in one pool, also those that wait for its CONNACK. There may be hundreds of such jobs, so they are looked up.
+    /// The connections of one broker in one pool, also those that wait for its CONNACK. There may
+    /// be hundreds of such jobs, so they are looked up.
     Endpoint { pool: String, endpoint: EndpointId, needs_silent_host: bool },
     /// Runs under the lock of a connection.
     Matching(Box<dyn Fn(&ConnectionView<'_>) -> bool + Send + Sync>),
@@ -30,7 +31,7 @@ impl Selector {
         Self::Endpoint { pool: pool.name().to_owned(), endpoint, needs_silent_host: false }
     }
 
-    /// Only those on which the broker's host has stopped acknowledging.
+    /// Selects the connections of a broker on which its host has stopped acknowledging.
     pub(super) fn with_silent_host(pool: &Pool, endpoint: EndpointId) -> Self {
         Self::Endpoint { pool: pool.name().to_owned(), endpoint, needs_silent_host: true }
     }
@@ -41,7 +42,7 @@ pub(super) type NextBatch = Box<dyn FnMut(&Closer) -> Option<VecDeque<SelectedCo
 
 /// The connections of a job.
 pub(super) enum Selection {
-    /// These, in this order. A client that comes back is not closed again.
+    /// A fixed list of connections, in this order. A client that comes back is not closed again.
     Once(VecDeque<SelectedConnection>),
     /// All that match while the job lasts.
     Repeated(Selector),
@@ -75,7 +76,8 @@ impl Found {
         }
     }
 
-    /// Those that are about to move to another process come last.
+    /// The connections in the order of closing. Those that are about to move to another process
+    /// come last.
     fn in_order(mut self) -> VecDeque<SelectedConnection> {
         self.staying.extend(self.moving);
         self.staying

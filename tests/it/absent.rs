@@ -118,7 +118,7 @@ async fn commands_fail_for_a_member_that_was_lost_before_the_asked_instance_star
     tier.signal(2, Signal::CONT);
 }
 
-/// The other seed may be a member that was lost before this instance started.
+/// A seed that has not answered may be a member that was lost before this instance started.
 #[tokio::test]
 async fn commands_warn_of_a_seed_that_has_not_answered_yet() {
     let (_brokers, _, mut tier) = new_tier().await;

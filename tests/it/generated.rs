@@ -84,7 +84,7 @@ const CONDITIONAL: [&str; 7] = [
     "pools.NAME.health.version",
 ];
 
-/// One of several alternative keys is required; the reference shows this one.
+/// The key that the reference shows, among several alternatives of which one is required.
 const CHOSEN: &str = "pools.NAME.discover";
 
 const REFERENCE: &str = "\

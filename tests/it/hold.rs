@@ -43,7 +43,7 @@ async fn rest(socket: &mut TcpStream) -> Vec<u8> {
     received
 }
 
-/// The same, and then closes like a broker.
+/// Reads all that comes until the end of the stream, and then closes like a broker.
 async fn last_bytes(mut socket: TcpStream) -> Vec<u8> {
     rest(&mut socket).await
 }

@@ -232,7 +232,7 @@ fn address_lists_are_written_on_request_and_never_overwritten() {
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "10.0.0.0/9\n");
 }
 
-/// The same configuration as editors and shells save it.
+/// Imports one configuration in the forms in which editors and shells save it.
 #[test]
 fn encodings_and_line_ends_make_no_difference() {
     let folder = Folder::new();

@@ -76,7 +76,8 @@ impl RunningBinary {
         assert_eq!(logged(), count, "{}", self.log());
     }
 
-    /// The same for lines about a changed file.
+    /// Waits until exactly `count` lines of the log contain `text`, for as long as a changed file
+    /// may take to be loaded.
     pub(crate) async fn wait_logged_for_file(&self, count: usize, text: &str) {
         let logged = async || self.log().lines().filter(|line| line.contains(text)).count();
         let found = wait::for_watched_file(text, logged, |found| *found >= count).await;

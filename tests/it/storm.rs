@@ -62,7 +62,8 @@ async fn a_client_that_gives_up_in_the_queue_uses_no_turn() {
     assert!(broker.accepted() < 30, "{} of 60", broker.accepted());
 }
 
-/// Its CONNECT would close the session that it has elsewhere by now. A client that has published has not given up.
+/// The CONNECT of a client that gave up would close the session that it has elsewhere by now. A
+/// client that has published has not given up.
 #[tokio::test]
 async fn a_client_that_gave_up_at_the_connection_limit_reaches_no_broker() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await;

@@ -20,7 +20,8 @@ struct Recording {
 }
 
 impl Recording {
-    /// Its thread ends with the test's process.
+    /// Starts a server that gives these responses and records the requests. Its thread ends with
+    /// the test's process.
     fn start(addr: SocketAddr, responses: Vec<(&'static str, Value)>) -> Self {
         let listener = TcpListener::bind(addr).unwrap();
         let addr = listener.local_addr().unwrap();
@@ -112,7 +113,7 @@ fn earlier_responses() -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// The same with history, problems and the busiest clients.
+/// The responses of a current instance, with history, problems and the busiest clients.
 fn current_responses() -> Vec<(&'static str, Value)> {
     let curve = |value: f64| vec![value; 60];
     let mut responses = earlier_responses();

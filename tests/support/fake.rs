@@ -21,7 +21,7 @@ pub enum Script {
     CloseAfterConnect,
     /// Reads and never replies.
     Mute,
-    /// The same, and it does not close when its client does.
+    /// Reads and never replies, and does not close when its client does.
     Frozen,
     /// Replies to the CONNECT with this code, and closes if it is not 0.
     Connack(u8),

@@ -27,7 +27,8 @@ pub async fn for_value<T: Debug>(
     for_value_within(DEADLINE, what, read, is).await
 }
 
-/// The same for the effect of a changed file. An instance waits up to 10 s until a file is complete, and may need two checks.
+/// Waits for the effect of a changed file. An instance waits up to 10 s until a file is complete,
+/// and may need two checks.
 pub async fn for_watched_file<T: Debug>(
     what: &str,
     read: impl AsyncFnMut() -> T,

@@ -56,7 +56,7 @@ impl Statement {
         self.word(0)
     }
 
-    /// Its name in comments. Arguments are left out, because they may be passwords.
+    /// The statement's name in comments. Arguments are left out, because they may be passwords.
     pub(crate) fn label(&self) -> String {
         match self.keyword() {
             keyword @ ("option" | "timeout") => format!("{keyword} {}", self.word(1)),

@@ -53,9 +53,9 @@ pub struct ImportOutput {
 /// A listener that is commented out, because something that decides which clients it serves has no exact counterpart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClosedListener {
-    /// Its `name`.
+    /// The listener's `name`.
     pub name: String,
-    /// Its `bind`.
+    /// The listener's `bind`.
     pub bind: String,
     /// Each with file and line.
     pub reasons: Vec<String>,

@@ -14,7 +14,7 @@ pub(crate) struct SourcePos {
 /// How much a comment matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NoteLevel {
-    /// It needs no action.
+    /// The comment needs no action.
     Explains,
     /// The operator has to decide or do something.
     Todo,
@@ -174,7 +174,7 @@ pub(crate) struct LeftOutLines {
     /// The keyword for which each line was counted.
     seen: HashMap<SourcePos, String>,
     counts: BTreeMap<String, usize>,
-    /// Of lines that were converted otherwise.
+    /// The parameters that were left out of lines which were otherwise converted.
     parameters: BTreeSet<String>,
 }
 

@@ -123,7 +123,7 @@ pub(crate) struct InputFiles<'f> {
     numbers: HashMap<String, u32>,
     /// Files read, also those that were read several times.
     reads: usize,
-    /// Also of the text that is made from the files, such as the values of variables.
+    /// The bytes read, including text that is made from the files, such as the values of variables.
     bytes: Cell<usize>,
     words: Cell<usize>,
     ports: usize,

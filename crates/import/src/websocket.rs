@@ -6,7 +6,8 @@ use crate::model::DraftListener;
 /// Headers by which brokers accept or refuse a client.
 pub(crate) const ACCESS_HEADERS: [&str; 3] = ["authorization", "cookie", "origin"];
 
-/// Both proxies pass on all headers, and tidegate those in a list. These are the ones that brokers usually read.
+/// The headers that brokers usually read. HAProxy and NGINX pass on all headers, but tidegate only
+/// those in a list.
 pub(crate) fn passed_headers() -> Vec<String> {
     ACCESS_HEADERS.into_iter().chain(["host", "user-agent"]).map(str::to_owned).collect()
 }

@@ -91,7 +91,7 @@ impl Client {
         Self::connect(engine, target, number, target.prepare()?)
     }
 
-    /// The same with a prepared TLS state.
+    /// Begins to connect to the target, with a TLS state that was prepared before.
     pub(crate) fn connect(
         engine: &Engine,
         target: &Target,

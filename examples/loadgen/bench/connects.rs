@@ -122,7 +122,7 @@ impl Outcomes {
         (self.resumed, self.failed) = (0, 0);
     }
 
-    /// It is an error if more than one in a hundred failed.
+    /// The outcomes as JSON. Fails if more than one connect in a hundred has failed.
     fn json(&self) -> anyhow::Result<Value> {
         let (failed, total) = (self.failed, self.latencies.total());
         anyhow::ensure!(

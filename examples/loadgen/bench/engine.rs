@@ -34,7 +34,7 @@ pub(crate) const BURST_BYTES: usize = 4096;
 pub(crate) const TOPIC: &str = "bench/topic";
 /// Payload of a PUBLISH in a bulk transfer.
 pub(crate) const BULK_PAYLOAD: usize = 16 * 1024;
-/// The same for the `firmware-` brokers.
+/// Payload of a PUBLISH of the `firmware-` brokers.
 const FIRMWARE_PAYLOAD: usize = 256 * 1024;
 const BATCH: usize = 1024;
 /// Connections accepted in one go: a message to a `beside-` broker must not wait for thousands.

@@ -69,7 +69,8 @@ pub(crate) struct Upgrader {
     pub(crate) link: ClusterLink,
     pub(crate) metrics: Metrics,
     pub(crate) history: Arc<MetricHistory>,
-    /// They start again in that cluster, in place of `ban_tasks`.
+    /// The bans, whose tasks start again in the cluster that this process joins after the takeover,
+    /// in place of `ban_tasks`.
     pub(crate) bans: Bans,
     pub(crate) ban_tasks: Tasks,
     /// Bans visit all connections, so they run on the closer's thread.

@@ -173,9 +173,9 @@ pub struct ServiceMemory {
 #[derive(Clone, Debug, Default)]
 struct HostMemory {
     addresses: AddressMemory,
-    /// The last round in which DNS confirmed them.
+    /// The last round in which DNS confirmed the host's addresses.
     answered_in: u64,
-    /// The round in which the host gained each of them.
+    /// The round in which the host gained each of its addresses.
     gained_in: BTreeMap<IpAddr, u64>,
     /// See [`MergeOutcome::is_name_gone`].
     is_gone: bool,

@@ -13,7 +13,7 @@ pub enum LookupError {
     BadName {
         /// The name from the configuration.
         name: String,
-        /// What is wrong with it.
+        /// What is wrong with the name.
         reason: String,
     },
     /// hickory could not create a client for the name servers.

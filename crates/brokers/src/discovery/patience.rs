@@ -11,7 +11,7 @@ const SLACK: Duration = Duration::from_millis(250);
 /// What is known about one server.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Patience {
-    /// When it came, and how long it took.
+    /// When the server's last answer came, and how long it took.
     last_answer: Option<(Instant, Duration)>,
     is_silent: bool,
 }
@@ -21,15 +21,17 @@ impl Patience {
     pub(super) fn wait(&self, timeout: Duration) -> Duration {
         match (self.is_silent, self.last_answer) {
             (false, Some(_)) => timeout,
-            // The start of the instance waits for this.
+            // The server has never answered. Do not wait for the whole timeout, because the start
+            // of the instance waits for this look-up.
             (false, None) => timeout * 3 / 4,
-            // It may only ignore some names.
+            // The server has answered before and may only ignore some names, so it still gets a
+            // short wait.
             (true, Some((_, took))) => timeout.min(2 * took + SLACK),
             (true, None) => Duration::ZERO,
         }
     }
 
-    /// Also a late answer counts, and an error.
+    /// Records that the server has answered. A late answer counts, too, and so does an error.
     pub(super) fn record_answer(&mut self, asked_at: Instant, now: Instant) {
         *self = Self { last_answer: Some((now, now - asked_at)), is_silent: false };
     }

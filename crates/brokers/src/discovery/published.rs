@@ -49,7 +49,8 @@ fn describe(before: &Target, now: &Target) -> String {
 #[derive(Clone, Debug, Default)]
 pub struct PublishedEndpoints {
     targets: Vec<Target>,
-    /// Until then, the pool may have the endpoints from before a reload.
+    /// Whether a list has been sent to the pool. Until then, the pool may have the endpoints from
+    /// before a reload.
     is_sent: bool,
 }
 

@@ -57,7 +57,7 @@ impl Resolver {
         Self { shared: Arc::new(Shared { settings: settings.clone(), name_servers }) }
     }
 
-    /// The settings it was created with.
+    /// The settings the resolver was created with.
     pub fn settings(&self) -> &DnsSettings {
         &self.shared.settings
     }

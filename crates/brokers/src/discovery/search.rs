@@ -77,7 +77,8 @@ pub(super) struct SearchWalk {
     written: String,
     known: Option<String>,
     names: VecDeque<String>,
-    /// One of the previous names may exist.
+    /// A name that was tried earlier in this walk may exist, because its query failed without an
+    /// answer.
     in_doubt: bool,
 }
 

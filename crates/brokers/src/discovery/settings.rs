@@ -21,7 +21,7 @@ pub enum Source {
     },
 }
 
-/// One of several names, with the settings of its addresses.
+/// A name among several that a pool looks up, with the settings of its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedSource {
     /// What to look up.

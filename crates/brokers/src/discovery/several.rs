@@ -20,7 +20,8 @@ use tokio::time::Instant;
 /// counts as an answer here.
 const ALL_ANSWERS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The same for a pool without brokers, whose clients are waiting.
+/// How long a pool without brokers waits for the first answer of all names. It is short, because
+/// clients are waiting.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Aggregator {

@@ -67,7 +67,7 @@ const DIFFERENCES: [Difference; 12] = [
 const NO_EFFECT: &str = "agent-* cookie guid id init-addr max-reuse no-agent-check no-ssl-reuse no-tfo no-tls-tickets pool-* \
     resolve-opts ssl-reuse stick strict-maxconn tfo tls-tickets";
 
-/// The same for lines of the section.
+/// Lines of a backend section that tidegate has in another form, or not at all.
 const LINE_DIFFERENCES: [Difference; 2] = [
     (
         "cookie",

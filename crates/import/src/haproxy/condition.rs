@@ -66,7 +66,7 @@ pub(super) struct Condition {
     pub(super) alternatives: Vec<Alternative>,
     /// HAProxy waits for data from the client before it decides.
     pub(super) waits: bool,
-    /// It tests the protocol, so clients that this listener refuses have another result.
+    /// The condition tests the protocol, so clients that this listener refuses have another result.
     pub(super) tests_protocol: bool,
 }
 

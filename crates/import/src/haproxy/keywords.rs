@@ -21,7 +21,8 @@ const NO_EFFECT: &str = "bind-process capture compression cookie declare descrip
     load-server-state-from-file log log-* max-keep-alive-queue persist retries retry-on server-state-file-name stick-table \
     unique-id-*";
 
-/// The same for `option` and `no option`.
+/// Arguments of `option` and `no option` that only matter to HAProxy, to HTTP responses, or to its
+/// log.
 const OPTIONS_WITHOUT_EFFECT: &str = "abortonclose accept-invalid-http-* allbackups checkcache clitcpka contstats dontlog* forceclose \
     forwarded forwardfor h1-case-adjust-* http-buffer-request http-ignore-probes http-keep-alive http-no-delay http-pretend-keepalive \
     http-server-close http-tunnel http-use-htx httpclose httplog httpslog idle-close-on-response independent-streams log-* logasap nolinger \

@@ -49,7 +49,7 @@ impl BaseFolders<'_> {
 
 /// The certificates of all `crt-store` sections.
 pub(super) struct CertificateStores<'s> {
-    /// Those of `global`.
+    /// The base folders that the `global` section sets.
     folders: BaseFolders<'s>,
     /// `cert` and `key`, by the name that `crt` uses.
     pairs: HashMap<String, TomlTable>,
@@ -105,7 +105,7 @@ impl<'s> CertificateStores<'s> {
         self.path(name).map(|path| file(&path, files)).or_else(|| self.stored(name))
     }
 
-    /// The same for `ssl-f-use`, which can also name the file of the key.
+    /// Finds the certificate of an `ssl-f-use` line, which can also name the file of the key.
     pub(super) fn find_or_load(
         &self,
         parameters: &Parameters<'_>,

@@ -113,7 +113,7 @@ pub(super) fn find<'s>(
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DashboardRoute {
     None,
-    /// It gets all requests.
+    /// The section passes all requests to the dashboard.
     Plain,
     WithRules,
 }

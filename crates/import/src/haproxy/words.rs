@@ -11,7 +11,7 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone)]
 pub(super) struct VariableValue {
     pub(super) text: String,
-    /// It is a default, which the environment of HAProxy may override.
+    /// The value is a default, which the environment of HAProxy may override.
     pub(super) is_guess: bool,
 }
 

@@ -15,7 +15,7 @@ pub(super) struct Readable {
     pub(super) connect: bool,
     /// The `ClientHello` of TLS that is passed through.
     pub(super) hello: bool,
-    /// It has terminated TLS.
+    /// NGINX has terminated TLS.
     pub(super) tls: bool,
 }
 

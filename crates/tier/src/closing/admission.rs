@@ -10,10 +10,13 @@ use std::time::{Duration, Instant};
 /// The part of the configured budget that planned closes may use. The rest is for other clients.
 const CLOSES_PART: f64 = 0.8;
 
-/// An adaptive budget starts at a twentieth, and grows only while clients wait for it. Closes that stayed below it would keep it there.
+/// How far planned closes may exceed the current adaptive budget. That budget starts at a twentieth
+/// of the configured one, and grows only while clients wait for it. Closes that stayed below it
+/// would keep it there.
 const ADAPTIVE_LEAD: f64 = 1.2;
 
-/// Demand is the arrivals of a second plus the waiting clients. At this many budgets, a new client waits for about a second.
+/// The demand, in multiples of the budget, above which jobs give way. Demand is the arrivals of a
+/// second plus the waiting clients, so a new client then waits for about a second.
 const CROWDED: f64 = 2.0;
 
 /// The part of its limit that a job keeps while it gives way, so that no flood of clients stops it altogether.
@@ -32,9 +35,10 @@ pub fn shown_rate(rate: f64) -> u32 {
 /// Planned closes per second that the budgets of a pool allow, over the tier.
 #[derive(Clone, Copy, Debug)]
 pub struct CloseRates {
-    /// For all its clients.
+    /// Closes per second for all clients of the pool.
     pub connects: f64,
-    /// For those with TLS, if handshakes are limited. None is taken to resume its session.
+    /// Closes per second for clients with TLS, if handshakes are limited. This assumes that none
+    /// resumes its session.
     pub handshakes: Option<f64>,
 }
 
@@ -71,9 +75,9 @@ impl QueueRule {
 pub(crate) struct BudgetLoad {
     /// Clients per second, as configured.
     pub(crate) configured: u32,
-    /// The same, or less if it is adaptive.
+    /// Clients per second that are admitted now: as configured, or fewer if the budget is adaptive.
     pub(crate) budget: f64,
-    /// Of all members.
+    /// The arrivals of a second plus the waiting clients, over all members.
     pub(crate) demand: f64,
 }
 
@@ -86,14 +90,15 @@ impl BudgetLoad {
     }
 }
 
-/// Whether a job keeps to that limit.
+/// Whether a job keeps below the rate at which the pool's `admission` lets its clients back in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdmissionRule {
-    /// It takes as long as that needs.
+    /// The job keeps to the limit, however long it then takes.
     Keep,
-    /// It exceeds the limit only as far as it must to close its last connection by then.
+    /// The job exceeds the limit only as far as it must to close its last connection by this time.
     FinishBy(Instant),
-    /// An operator has chosen its pace, or its clients do not come back or cannot wait.
+    /// The job ignores the limit: an operator has chosen its pace, or its clients do not come back
+    /// or cannot wait.
     Ignore,
 }
 

@@ -44,9 +44,9 @@ const TRY_INTERVAL_MAX: Duration = Duration::from_secs(MOVE_TIME.as_secs() * 4 /
     if *.has_denials { "were denied or got no broker" } else { "got no broker" }
 )]
 pub struct BrakePause {
-    /// When it began.
+    /// When the pause began.
     pub since: Instant,
-    /// Those of `returned` that were refused, or wait for an answer.
+    /// The clients among `returned` that were refused, or wait for an answer.
     pub unserved: usize,
     /// The latest clients that came back.
     pub returned: usize,
@@ -79,7 +79,7 @@ pub struct MoveBrake {
     patience: Duration,
     /// The latest clients that came back, and whether each is in.
     returned: VecDeque<(EntryNumber, bool)>,
-    /// The same for the client that was closed last.
+    /// The client that was closed last, and whether it has got in again.
     last: Option<(EntryNumber, bool)>,
     paused: Option<Paused>,
     is_try_due: bool,
@@ -134,7 +134,8 @@ impl MoveBrake {
         if stage == ComebackStage::Denied && !self.cause.is_optional() {
             self.under_way = self.under_way.saturating_sub(1);
             self.returned.retain(|(known, _)| *known != client);
-            // It has shown nothing, so another one takes its place.
+            // If this is the client that a paused job has tried, it has shown nothing, so another
+            // one takes its place.
             self.is_try_due |= self.paused.is_some() && self.last == Some((client, false));
             return;
         }
@@ -237,7 +238,8 @@ impl MoveBrake {
     }
 }
 
-/// Three quarters or more. In EMQX's undeclared split, a quarter of the clients gets in, so a mere majority of the first three would mislead.
+/// Whether `part` is three quarters of `all` or more. In EMQX's undeclared split, a quarter of the
+/// clients gets in, so a mere majority of the first three would mislead.
 const fn is_most(part: usize, all: usize) -> bool {
     4 * part >= 3 * all
 }

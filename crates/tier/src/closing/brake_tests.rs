@@ -14,11 +14,11 @@ const RATE: usize = 50;
 enum Fate {
     In(u32),
     Out(u32),
-    /// It is shown as waiting, and gets in later.
+    /// The client is shown as waiting, and gets in later.
     Late(u32, u32),
-    /// It is shown as waiting, and is then refused for its password.
+    /// The client is shown as waiting, and is then refused for its password.
     Expired(u32, u32),
-    /// It is denied, and gets in a second later at the broker with this name.
+    /// The client is denied, and gets in a second later at the broker with this name.
     Retries(u32, &'static str),
     Away,
 }

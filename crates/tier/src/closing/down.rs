@@ -24,24 +24,25 @@ const KEEPALIVE_UNIT: Duration = Duration::from_secs(1);
 /// What the kernel knows of the other end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct HostReading {
-    /// Since its last segment.
+    /// The time since the last segment from the other end.
     pub silent_for: Duration,
     /// What the kernel has sent in vain.
     pub unanswered: Unacknowledged,
 }
 
-/// The kernel sends no keepalive probe while data waits for its acknowledgement.
+/// What the kernel has sent without an acknowledgement. It is either probes or data, because the
+/// kernel sends no keepalive probe while data waits.
 #[derive(Clone, Copy, Debug)]
 pub enum Unacknowledged {
     /// Probes of keepalive or of a closed window.
     Probes(u8),
-    /// The same data again and again, with pauses that usually double.
+    /// Data that was sent again and again, with pauses that usually double.
     Retransmissions {
         /// How many.
         count: u8,
-        /// Since the last one.
+        /// The time since the last retransmission.
         ago: Duration,
-        /// The pause after the last one, which is about as long as all pauses before it.
+        /// The pause after the last retransmission, which is about as long as all pauses before it.
         pause: Duration,
     },
 }
@@ -83,14 +84,17 @@ impl HostProbing {
                 count >= UNANSWERED_MIN && silent_for >= self.idle() + self.grace
             }
             Unacknowledged::Retransmissions { count, ago, pause } => {
-                // Nobody has asked since the last one, so the host may be back. The data itself may have waited for the whole grace.
+                // The host has not been asked since the last retransmission, and may be back, so
+                // only the silence up to then counts. The data itself may have waited for the whole
+                // grace.
                 let needed =
                     if pause >= self.grace { self.grace } else { self.idle() + self.grace };
                 if ago >= ANSWER_TIME {
                     return count >= UNANSWERED_MIN && silent_for > ago + needed;
                 }
-                // The last ones may still be answered, so an earlier one has to count. Waiting would not help: where a router answers
-                // "unreachable", the pauses stay short (RFC 6069).
+                // The latest retransmissions may still be answered, so an earlier one has to count.
+                // Waiting would not help: where a router answers "unreachable", the pauses stay
+                // short (RFC 6069).
                 count >= UNANSWERED_MIN + UNDER_WAY_MAX && silent_for > ANSWER_TIME + pause + needed
             }
         }

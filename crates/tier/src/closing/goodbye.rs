@@ -12,14 +12,14 @@ pub enum PacketPosition {
     Inside,
     /// The next byte begins a packet.
     Between,
-    /// The same, and the last packet was a DISCONNECT.
+    /// The next byte would begin a packet, and the last packet was a DISCONNECT.
     AfterDisconnect,
 }
 
 /// How far one direction has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlowState {
-    /// It is forwarded.
+    /// Bytes are still forwarded.
     Open,
     /// Nothing more is forwarded, but the source may still send.
     Ended,
@@ -30,16 +30,17 @@ pub enum FlowState {
 /// One direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
-    /// See the type.
+    /// How far this direction has ended.
     pub state: FlowState,
-    /// See the type.
+    /// Where the forwarding stands in the packets of the source.
     pub position: PacketPosition,
 }
 
 /// How far a hold is prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HoldStage {
-    /// The other members may not know of it yet, and the client could be back there within a millisecond.
+    /// The other members may not know of the hold yet. The client is not notified, because it could
+    /// be back at one of them within a millisecond.
     Announcing,
     /// Packets are forwarded as usual.
     Announced,
@@ -50,16 +51,16 @@ pub enum HoldStage {
 /// What becomes of the broker's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseKind {
-    /// It ends.
+    /// The broker's connection ends with that of the client.
     Plain {
         /// The broker may have sent more than has been read. The client gets that first.
         has_unread: bool,
         /// Waiting for the client does harm: its will must come before it is back, or messages for it are lost meanwhile.
         is_urgent: bool,
     },
-    /// It is held for the client's will.
+    /// The broker's connection is held, so that the client's will is not published.
     Held {
-        /// See the type.
+        /// How far the hold is prepared.
         stage: HoldStage,
         /// The client is back, or a message waits that ends the hold and must not be followed by more.
         is_decided: bool,
@@ -69,7 +70,7 @@ pub enum CloseKind {
 /// A connection in a planned close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClosingConnection {
-    /// See the type.
+    /// What becomes of the broker's connection.
     pub kind: CloseKind,
     /// From the client to the broker.
     pub up: Flow,
@@ -97,7 +98,8 @@ pub enum CloseStep {
 }
 
 impl ClosingConnection {
-    /// See the module.
+    /// The step that the relay takes next. It asks again after each step, until it is to wait or to
+    /// end.
     pub fn next_step(self) -> CloseStep {
         match self.kind {
             CloseKind::Plain { has_unread, is_urgent } => self.plain_step(has_unread, is_urgent),

@@ -14,7 +14,8 @@ const TOLERANCE: f64 = 0.05;
 /// The first batch has this many clients, or a tenth of the excess.
 const TRIAL_MIN: u64 = 20;
 
-/// Fewer clients may all come back by chance.
+/// The fewest closed clients by which a batch is judged. Fewer may all come back to this member by
+/// chance.
 const EVIDENCE_MIN: u64 = 10;
 
 /// Without a name server, a client goes to a given one of n members with a chance of 1/n. That all of 6n clients miss the emptiest member
@@ -30,11 +31,11 @@ const PATIENCE: Duration = RECONNECT_TIME.saturating_add(Duration::from_secs(5))
 /// The clients of the members that take part.
 #[derive(Clone, Debug)]
 pub struct InstanceLoads {
-    /// Of this member, with the connections that it holds for wills.
+    /// The connections of this member, including those that it holds for wills.
     pub own: u64,
-    /// Those held connections. Their clients are away.
+    /// The connections that this member holds for wills. Their clients are away.
     pub held: u64,
-    /// Of each other member, with its held connections.
+    /// The connections of each other member, including its held ones.
     pub others: Vec<u64>,
 }
 
@@ -75,7 +76,8 @@ impl InstanceLoads {
         Share { total, least: total / members, most: total.div_ceil(members), tolerance }
     }
 
-    /// Also if no member has a client to give, and none is on its way.
+    /// Whether all members are within the tolerance of their share, or no member has a client to
+    /// give and none is on its way.
     fn is_level(&self, share: Share) -> bool {
         self.all().all(|count| share.low() <= count && count <= share.most + share.tolerance)
             || self.total() >= share.total && self.all().all(|count| count <= share.most)
@@ -115,7 +117,7 @@ pub enum InstanceObstacle {
         "the clients come back to this instance: they do not look up the name again, or always choose its address"
     )]
     ClientsReturn,
-    /// They do not reconnect, or cannot reach the emptier members.
+    /// The closed clients do not reconnect, or cannot reach the emptier members.
     #[error("clients do not come back")]
     ClientsAway,
     /// Another member has stopped, or does not take part.
@@ -130,7 +132,7 @@ struct Batch {
     own: u64,
     present: u64,
     deficit: u64,
-    /// When its last connection was closed.
+    /// When the batch's last connection was closed.
     closed_at: Option<Instant>,
 }
 

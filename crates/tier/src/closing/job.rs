@@ -47,7 +47,8 @@ impl JobCause {
     pub const ALL: [Self; Self::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("all of them");
 
-    /// Whether its closes can wait while the tier is too busy to hold wills. The others have a deadline, or clients that are not served.
+    /// Whether the closes for this cause can wait while the tier is too busy to hold wills. The
+    /// other causes have a deadline, or clients that are not served.
     pub const fn can_wait(self) -> bool {
         !matches!(
             self,
@@ -111,7 +112,7 @@ impl JobKey {
         Self { pool: Some(pool.to_owned()), ..Self::new(cause) }
     }
 
-    /// The same job for one broker, or for some clients.
+    /// This key, narrowed to one broker or to some clients.
     #[must_use]
     pub fn with_target(self, target: &impl ToString) -> Self {
         Self { target: Some(target.to_string()), ..self }
@@ -130,9 +131,11 @@ impl JobKey {
 pub enum JobPace {
     /// At most this many per second over the tier.
     Rate(u32),
-    /// The same with a [`MoveBrake`](super::brake::MoveBrake), for a job whose clients could stay.
+    /// At most this many per second over the tier, with a [`MoveBrake`](super::brake::MoveBrake),
+    /// for a job whose clients could stay.
     Braked(u32),
-    /// The same as `Rate`, but this member takes up to the whole rate if its share would miss the deadline.
+    /// At most `rate` per second over the tier, but this member takes up to the whole rate if its
+    /// share would miss the deadline.
     RateUntil {
         /// Connections per second.
         rate: u32,
@@ -147,21 +150,22 @@ pub enum JobPace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum JobPhase {
-    /// It closes at its share of the rate.
+    /// The job closes at its share of the rate.
     Closing,
-    /// It closes single connections, until a client has reached a half-open broker.
+    /// The job closes single connections, until a client has reached a half-open broker.
     Trial,
     /// Closed clients come back and do not get in: see [`super::brake`].
     Paused,
     /// The request has arrived before the drain of its broker.
     AwaitingDrain,
-    /// Its instance has left the answers of the name or is back in them, and resolvers may still have the former answer.
+    /// The job's instance has left the answers of the name or is back in them, and resolvers may
+    /// still have the former answer.
     AwaitingResolvers,
-    /// It has closed its connections, and checks that their clients come back.
+    /// The job has closed its connections, and checks that their clients come back.
     AwaitingClients,
     /// Clients did not come back, so no automatic job takes its place for a while.
     Resting,
-    /// It is finished or cancelled, and leaves the table.
+    /// The job is finished or cancelled, and leaves the table.
     Ended,
 }
 
@@ -184,7 +188,7 @@ pub struct JobProgress {
     pub now: Instant,
     /// Connections that this member has yet to close.
     pub left: usize,
-    /// Connections that it has closed.
+    /// Connections that the job has closed.
     pub closed: usize,
     /// The sum of [`JobVerdict::held`] on the other members.
     pub held_elsewhere: i64,
@@ -194,7 +198,7 @@ pub struct JobProgress {
     pub is_paused: bool,
 }
 
-/// What that rule has decided.
+/// What the rule of a job has decided for its next step.
 #[derive(Clone, Copy, Debug)]
 pub struct JobVerdict {
     /// What the job does next.

@@ -18,7 +18,7 @@ const TRIAL_TIME: Duration = Duration::from_secs(60);
 /// A pool at one moment.
 #[derive(Clone, Debug)]
 pub struct LevelState {
-    /// Its endpoints. Their counts include held connections.
+    /// The pool's endpoints. Their counts include held connections.
     pub endpoints: Vec<LevelEndpoint>,
     /// Connections that this member holds for wills: their clients are away.
     pub held: usize,

@@ -35,13 +35,13 @@ pub enum LevelObstacle {
 /// An endpoint as levelling sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct LevelEndpoint {
-    /// Its address.
+    /// The endpoint's address.
     pub id: EndpointId,
-    /// Its state on this member.
+    /// The endpoint's state on this member.
     pub state: EndpointState,
-    /// It is half-open, and answers no client.
+    /// The endpoint is half-open, and answers no client.
     pub is_silent: bool,
-    /// Its connections.
+    /// The endpoint's connections.
     pub load: EndpointLoad,
 }
 
@@ -78,7 +78,7 @@ pub struct LevelTolerance {
 pub struct LevelCandidate<C> {
     /// The caller's handle.
     pub connection: C,
-    /// Its endpoint.
+    /// The connection's endpoint.
     pub endpoint: EndpointId,
     /// The endpoint that affinity would give its client.
     pub preferred: Option<EndpointId>,
@@ -86,7 +86,7 @@ pub struct LevelCandidate<C> {
     pub will_rank: usize,
     /// Time since the connect.
     pub age: Duration,
-    /// Time since its last bytes.
+    /// Time since the connection's last bytes.
     pub idle_time: Duration,
 }
 
@@ -102,7 +102,7 @@ pub struct LevelPlan {
 }
 
 impl LevelPlan {
-    /// Every member computes its own part from the same counts.
+    /// Plans the closes of this member. Every member computes its own part from the same counts.
     pub fn new(
         endpoints: &[LevelEndpoint],
         tolerance: LevelTolerance,

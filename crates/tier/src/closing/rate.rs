@@ -16,7 +16,7 @@ pub const JOB_REPORTS_MAX: usize = 64;
 pub struct JobReport {
     /// See [`JobKey::tag`].
     pub tag: u32,
-    /// Its rate over the tier, per second. 0: the member closes nothing for it now.
+    /// The job's rate over the tier, per second. 0: the member closes nothing for it now.
     pub rate: u32,
     /// See [`super::job::JobVerdict::held`].
     pub held: i32,
@@ -44,9 +44,9 @@ impl JobReport {
 /// The jobs of one other member.
 #[derive(Clone, Debug, Default)]
 pub struct MemberJobs {
-    /// `None`: its release reports none.
+    /// The member's jobs. `None`: its release reports none.
     pub reports: Option<Vec<JobReport>>,
-    /// It closes all its clients, or is about to.
+    /// The member closes all its clients, or is about to.
     pub is_shutting_down: bool,
 }
 
@@ -61,7 +61,7 @@ impl MemberJobs {
 pub struct PeerJobs(pub Vec<MemberJobs>);
 
 impl PeerJobs {
-    /// Reads them from the members' records.
+    /// Reads the jobs of the other members from their records.
     pub fn of(view: &ClusterView) -> Self {
         let members = view.counting().map(|member| MemberJobs {
             reports: member.jobs(),

@@ -19,7 +19,7 @@ pub fn time_for_admission(time: Duration) -> Duration {
 /// An instance that is about to close all its connections.
 #[derive(Clone, Copy, Debug)]
 pub struct Stop {
-    /// Those that are open.
+    /// The number of open connections.
     pub connections: usize,
     /// `drain.rate`
     pub rate: u32,
@@ -46,7 +46,7 @@ impl Stop {
         u64::from(self.rate).saturating_mul(self.time_before_holds().as_secs())
     }
 
-    /// The pace of its job, which begins `now`.
+    /// The pace of the stop's job, which begins `now`.
     pub fn pace(&self, now: Instant) -> JobPace {
         let deadline = now + self.time_before_holds();
         self.hurries_over()

@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 /// Call [`JobTable::review`] and [`JobTable::close_due`] this often while there are jobs.
 pub const STEP: Duration = Duration::from_millis(100);
 
-/// A member that has stalled does not make up for more than this.
+/// The longest time that one step accounts for, so that a member that has stalled does not close a
+/// burst of connections.
 const STEP_MAX: Duration = Duration::from_millis(250);
 
 /// A request reaches all members, and their reports come back, within this time.
@@ -33,13 +34,13 @@ const TRIAL_INTERVAL: Duration = Duration::from_secs(2);
 pub struct JobRequest<C, R> {
     /// Identifies the job.
     pub key: JobKey,
-    /// How fast it closes.
+    /// How fast the job closes connections.
     pub pace: JobPace,
-    /// Whether it slows down for `admission`.
+    /// Whether the job slows down for `admission`.
     pub admission: AdmissionRule,
-    /// In the order of closing.
+    /// The connections to close, in the order of closing.
     pub connections: VecDeque<C>,
-    /// Is passed to the caller in each step.
+    /// The caller's rule for the phases of the job, which is passed back to it in each step.
     pub rule: R,
 }
 
@@ -54,7 +55,7 @@ pub struct Job<C, R> {
     rate: u32,
     admission: AdmissionRule,
     allowance: CloseAllowance,
-    /// What `admission` has allowed it over the tier, for its latest connection.
+    /// The rate over the tier that `admission` has allowed for the job's latest connection.
     admitted_rate: f64,
     phase: JobPhase,
     since: Instant,
@@ -70,12 +71,12 @@ pub struct Job<C, R> {
 }
 
 impl<C, R> Job<C, R> {
-    /// Its rate over the tier, per second.
+    /// The job's rate over the tier, in closes per second.
     pub const fn rate(&self) -> u32 {
         self.rate
     }
 
-    /// The same, or less while `admission` slows it.
+    /// The job's rate over the tier, or less while `admission` slows it.
     pub fn current_rate(&self) -> u32 {
         self.rate.min(shown_rate(self.admitted_rate))
     }
@@ -85,17 +86,17 @@ impl<C, R> Job<C, R> {
         if self.pause.is_some() { JobPhase::Paused } else { self.phase }
     }
 
-    /// Why it is paused.
+    /// Why the job is paused.
     pub const fn pause(&self) -> Option<BrakePause> {
         self.pause
     }
 
-    /// When it was first requested.
+    /// When the job was first requested.
     pub const fn since(&self) -> Instant {
         self.since
     }
 
-    /// Connections that it has closed.
+    /// Connections that the job has closed.
     pub const fn closed(&self) -> usize {
         self.closed
     }
@@ -142,11 +143,12 @@ impl<C, R> Job<C, R> {
     }
 }
 
-/// See the module.
+/// The jobs of one member. The table owns the connections that a job has selected, so a job that
+/// ends leaves nothing behind.
 #[derive(Debug)]
 pub struct JobTable<C, R> {
     jobs: BTreeMap<JobKey, Job<C, R>>,
-    /// By the tag of their job.
+    /// The brakes, which pause a job whose clients do not get in again, by the tag of their job.
     brakes: BTreeMap<u32, MoveBrake>,
     /// What has become of the clients of each `empty`, by the tag of its job.
     returns: BTreeMap<u32, Returns>,
@@ -183,7 +185,8 @@ impl<C, R> JobTable<C, R> {
     pub fn submit(&mut self, request: JobRequest<C, R>, peers: &PeerJobs, now: Instant) {
         let JobRequest { key, pace, admission, mut connections, rule } = request;
         if key.cause.is_optional() {
-            // The brake needs a fair sample, and the oldest connections have the oldest passwords.
+            // Close in random order. The brake judges by the first clients, and the oldest
+            // connections would be no fair sample: they have the oldest passwords.
             self.rng.shuffle(connections.make_contiguous());
         }
         let (rate, schedule) = match pace {
@@ -341,7 +344,8 @@ impl<C, R> JobTable<C, R> {
             let sharers = peers.sharers(key, job.is_new(now));
             let share = if key.cause.can_wait() { hold_share } else { 1.0 } / f64::from(sharers);
             let rate_max = match key.cause {
-                // It has no part in the common rate, and its brake allows single closes at most.
+                // A paused job has no part in the common rate. It needs no limit here, because its
+                // brake allows single closes at most.
                 _ if job.pause.is_some() => f64::INFINITY,
                 JobCause::Drain => limits.drain,
                 _ => limits.other,

@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 /// Why a broker reports that it is being evacuated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EvacuationKind {
-    /// All its clients will be closed.
+    /// All the broker's clients will be closed.
     Evacuation,
-    /// It is a donor of a rebalance.
+    /// The broker is a donor of a rebalance.
     Rebalance,
-    /// Its API does not say, for this reason.
+    /// The broker's API does not say, for this reason.
     Unknown(String),
 }
 
 /// What the API of a pool's brokers says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Evacuations {
-    /// Of the brokers that report an evacuation.
+    /// The kind of evacuation of each broker that reports one.
     pub kinds: BTreeMap<EndpointId, EvacuationKind>,
     /// The API refuses the question, with this answer. So no evacuation would be confirmed.
     pub refused_key: Option<String>,

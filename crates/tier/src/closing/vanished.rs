@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 /// An endpoint with its connections over the tier.
 #[derive(Clone, Copy, Debug)]
 pub struct Occupancy<'a> {
-    /// Its state.
+    /// The endpoint's state.
     pub view: &'a EndpointSnapshot,
-    /// Its connections, including held ones.
+    /// The endpoint's connections, including held ones.
     pub connections: u64,
-    /// The most that it may have.
+    /// The most connections that the endpoint may have.
     pub limit: Option<u32>,
 }
 

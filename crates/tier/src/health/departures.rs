@@ -18,7 +18,8 @@ struct KnownBroker {
     left_at: Option<Instant>,
     /// The broker's end needs no warning: it is drained, evacuated, replaced, or not from DNS.
     is_excused: bool,
-    /// On a dead host, it is the clients that close, so all ends count as losses.
+    /// The broker is down. On a dead host it is the clients that close, so all ends of connections
+    /// then count as losses.
     is_down: bool,
     /// When a client's connection last ended, if that was a loss.
     lost_at: Option<Instant>,

@@ -7,19 +7,20 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureKind {
-    /// Its host refuses the connection, so the broker does not run.
+    /// The broker's host refuses the connection, so the broker does not run.
     NotListening,
-    /// Its MQTT port is open, and the API that is probed is not.
+    /// The broker's MQTT port is open, and the API that is probed is not.
     ApiClosed,
-    /// It accepts the connection, and closes it without reading. Earlier releases also send this for the next kind.
+    /// The broker accepts the connection, and closes it without reading. Earlier releases also send
+    /// this for the next kind.
     Closes,
-    /// It reads the CONNECT, and closes without a CONNACK.
+    /// The broker reads the CONNECT, and closes without a CONNACK.
     ClosesAfterConnect,
-    /// It answers that it is full or busy.
+    /// The broker answers that it is full or busy.
     Full,
-    /// It answers that clients connect too fast.
+    /// The broker answers that clients connect too fast.
     RateExceeded,
-    /// It does not answer, or not as a broker. Also a kind of a later release.
+    /// The broker does not answer, or not as a broker. Also a kind of a later release.
     #[default]
     #[serde(other)]
     Other,

@@ -26,7 +26,7 @@ pub struct FallbackTimes {
 /// Where the clients of the pool are sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FallbackPhase {
-    /// To its own brokers.
+    /// To the pool's own brokers.
     #[default]
     Own,
     /// To the fallback.
@@ -38,16 +38,16 @@ pub enum FallbackPhase {
 /// The state of a pool's best endpoint, in ascending order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PoolHealth {
-    /// It takes no clients.
+    /// The endpoint takes no clients.
     #[default]
     Down,
-    /// Its first probe has not ended. That neither starts nor ends a fallback.
+    /// The endpoint's first probe has not ended. That neither starts nor ends a fallback.
     Unproven,
-    /// It is a last resort, such as one that leaves its probes unanswered.
+    /// The endpoint is a last resort, such as one that leaves its probes unanswered.
     Doubtful,
-    /// It passes its probes, but has failed a client, stalls, or has no room.
+    /// The endpoint passes its probes, but has failed a client, stalls, or has no room.
     Up,
-    /// Nothing speaks against it: see [`crate::joining::failover::prevents_fallback`].
+    /// Nothing speaks against the endpoint: see [`crate::joining::failover::prevents_fallback`].
     Working,
 }
 
@@ -115,7 +115,7 @@ impl FallbackState {
         match self.phase {
             FallbackPhase::Own => true,
             FallbackPhase::Fallback => false,
-            // It has passed, and the next evaluation ends it.
+            // The trial has passed, and the next evaluation ends it.
             FallbackPhase::Trial if self.served_at.is_some() => true,
             FallbackPhase::Trial if self.is_tried(now) || self.shows_outage(now) => false,
             FallbackPhase::Trial => {
@@ -257,9 +257,9 @@ impl FallbackState {
 #[derive(Clone, Debug)]
 pub struct FallbackChain {
     pool: String,
-    /// The pools whose fallbacks lead to it.
+    /// The pools whose fallbacks lead to this pool.
     before: Vec<String>,
-    /// Its fallback, the fallback of that, and so on.
+    /// This pool's fallback, the fallback of that, and so on.
     after: Vec<String>,
 }
 

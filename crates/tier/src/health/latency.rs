@@ -35,7 +35,7 @@ impl ComparedLatency {
         (2.0 * self.median_ms).max(self.median_ms + SLACK_MS)
     }
 
-    /// Above 1, it is slow.
+    /// The endpoint's latency divided by the tolerated one. Above 1, the endpoint is slow.
     pub(super) fn excess(self) -> f64 {
         self.own_ms / self.tolerated_ms()
     }
@@ -93,7 +93,9 @@ impl LatencyRecord {
             if compared.excess() <= QUICK {
                 one.run.clear();
             } else if other_at > own_at {
-                // Otherwise it alone has clients, because it is the emptiest or finishes a storm last: the load is not the same.
+                // A slow second counts only if another endpoint has answered since the previous
+                // answer of this one. Otherwise this endpoint alone has clients, because it is the
+                // emptiest or finishes a storm last, and its load is not comparable.
                 one.run.push_back(compared);
                 if one.run.len() > SECONDS_MIN {
                     one.run.pop_front();
@@ -116,7 +118,7 @@ impl LatencyRecord {
         self.latest.map(|(_, at)| at)
     }
 
-    /// The best and the worst of its last seconds. `None`: it was quick in one of them.
+    /// The best and the worst of the endpoint's last seconds. `None`: it was quick in one of them.
     pub(super) fn range(&self) -> Option<(ComparedLatency, ComparedLatency)> {
         let seconds = || self.run.iter().copied().filter(|_| self.run.len() == SECONDS_MIN);
         let by_excess =
@@ -124,13 +126,13 @@ impl LatencyRecord {
         seconds().min_by(by_excess).zip(seconds().max_by(by_excess))
     }
 
-    /// Whether it has no recent answer.
+    /// Whether the endpoint has no recent answer.
     pub(super) const fn is_empty(&self) -> bool {
         self.answers == 0 && self.latest.is_none()
     }
 }
 
-/// Of two values in the middle, the lower and so the better one.
+/// The median of the values. Of two in the middle it is the lower, and so the better one.
 pub(super) fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_unstable_by(f64::total_cmp);

@@ -134,7 +134,7 @@ pub struct Outlier {
     /// The failure that caused the last ejection, if that was in this process.
     cause: Option<ConnectFailure>,
     recovery: Recovery,
-    /// Since when it has taken connections again.
+    /// Since when the endpoint has taken connections again.
     good_since: Option<Instant>,
     why: String,
 }
@@ -145,17 +145,18 @@ impl Outlier {
         self.phase
     }
 
-    /// Whether a client that tried it caused the last ejection.
+    /// Whether a client that tried the endpoint caused the last ejection.
     pub const fn has_failed_trial(&self) -> bool {
         self.has_failed_trial
     }
 
-    /// Whether it goes on refusing clients, and so alternates between ejection and trial every few seconds.
+    /// Whether the endpoint goes on refusing clients, and so alternates between ejection and trial
+    /// every few seconds.
     pub const fn stays_full(&self) -> bool {
         self.brief_in_row > 1
     }
 
-    /// Whether its phase is no news. The first failed trial is.
+    /// Whether the endpoint's phase is no news. The first failed trial is.
     pub fn repeats_itself(&self) -> bool {
         self.brief_in_row > 2 || self.stays_full() && self.phase == OutlierPhase::Trial
     }
@@ -164,7 +165,7 @@ impl Outlier {
         matches!(self.phase, OutlierPhase::Trial | OutlierPhase::Untried)
     }
 
-    /// Why it was ejected, for messages. [`Outlier::phase`] has the end of the ejection.
+    /// Why the endpoint was ejected, for messages. [`Outlier::phase`] has the end of the ejection.
     pub fn why(&self) -> &str {
         &self.why
     }
@@ -174,7 +175,7 @@ impl Outlier {
         self.cause
     }
 
-    /// Why it is on trial, for messages.
+    /// Why the endpoint is on trial, for messages.
     pub fn why_on_trial(&self) -> String {
         let when = match self.readmitted {
             Some(because) => format!("before its ejection is over, as {because}"),

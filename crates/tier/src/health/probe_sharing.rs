@@ -37,7 +37,7 @@ impl ProberSet {
         Self { own, others, probers }
     }
 
-    /// The same with other live members.
+    /// This set with other live members.
     #[must_use]
     pub fn with_others(&self, others: impl IntoIterator<Item = (String, EndpointList)>) -> Self {
         let probers = u32::try_from(self.probers).unwrap_or(u32::MAX);

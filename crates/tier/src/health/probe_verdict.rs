@@ -33,7 +33,7 @@ pub struct HealthState {
     latency: Option<Duration>,
     successes: u32,
     failures: u32,
-    /// It is down because it accepted connections and did not reply.
+    /// The endpoint is down because it accepted connections and did not reply.
     silent: bool,
     /// The host has refused the connection of the last probe.
     is_refused: bool,
@@ -52,8 +52,8 @@ impl HealthState {
         &self.why
     }
 
-    /// Whether it is down, but accepted its probes' connections, so it may still reply to others. This ends after `fall` other failures in
-    /// a row.
+    /// Whether the endpoint is down, but accepted its probes' connections, so it may still reply to
+    /// others. This ends after `fall` other failures in a row.
     pub fn is_silent(&self) -> bool {
         self.verdict == ReportedHealth::Down && self.silent
     }
@@ -63,7 +63,7 @@ impl HealthState {
         self.is_refused
     }
 
-    /// Whether it is down, and the last probe succeeded.
+    /// Whether the endpoint is down, and the last probe succeeded.
     pub const fn is_rising(&self) -> bool {
         matches!(self.verdict, ReportedHealth::Down) && self.successes > 0
     }
@@ -73,7 +73,7 @@ impl HealthState {
         self.failures > 0
     }
 
-    /// Makes it up before `rise` probes have succeeded.
+    /// Makes the endpoint up before `rise` probes have succeeded.
     pub fn rise(&mut self) {
         self.verdict = ReportedHealth::Up;
         self.why.clear();

@@ -25,7 +25,8 @@ impl CredentialsKey {
     }
 }
 
-/// See the module.
+/// Remembers the clients that the brokers of a pool have served. That they are refused now is
+/// evidence of an outage, unlike the refusal of strangers.
 #[derive(Debug)]
 pub struct FormerClients {
     key: SourceKey,

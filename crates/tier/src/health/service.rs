@@ -19,11 +19,12 @@ const SERVES_FOR: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SettingsProof {
-    /// They have accepted a client with the present settings.
+    /// The brokers have accepted a client with the present settings.
     Accepted,
     /// The process is new, and has had only a few clients, which may all have wrong passwords.
     Untried,
-    /// They have accepted no client since a reload changed the settings, or have closed many.
+    /// The brokers have accepted no client since a reload changed the settings, or have closed
+    /// many.
     #[default]
     #[serde(other)]
     Doubted,

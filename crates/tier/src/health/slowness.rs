@@ -110,7 +110,7 @@ pub enum SlownessCause {
     Healthy,
     /// Milliseconds from CONNECT to CONNACK.
     Slow(f64, f64),
-    /// Its load.
+    /// The endpoint's load, and the median of its pool.
     Loaded(f64, f64),
 }
 
@@ -131,7 +131,7 @@ impl fmt::Display for SlownessCause {
 pub struct ShareChange {
     /// The endpoint.
     pub endpoint: EndpointId,
-    /// Its new factor.
+    /// The endpoint's new factor.
     pub factor: ShareFactor,
     /// The reason.
     pub why: SlownessCause,
@@ -141,7 +141,7 @@ pub struct ShareChange {
 struct EndpointRecord {
     latency: LatencyRecord,
     load: Option<LoadReadings>,
-    /// Its own factor. `published` is relative to the best endpoint.
+    /// The endpoint's own factor. `published` is relative to the best endpoint.
     own: ShareFactor,
     published: ShareFactor,
     lowered_at: Option<Instant>,
@@ -173,7 +173,8 @@ impl EndpointRecord {
         self.load.filter(|readings| now < readings.expires_at)
     }
 
-    /// Sets its own factor from its measures and the medians of the pool. Returns the reason.
+    /// Sets the endpoint's own factor from its measures and the medians of the pool. Returns the
+    /// reason.
     fn compare(&mut self, load: Option<f64>, now: Instant) -> SlownessCause {
         let own_load = self.load(now).and_then(LoadReadings::lower);
         let measures = [

@@ -61,7 +61,7 @@ impl PoolSnapshot {
 pub struct EndpointSnapshot {
     /// The target from discovery, with the operators' changes.
     pub target: Target,
-    /// Whether it takes new connections, and why.
+    /// Whether the endpoint takes new connections, and why.
     pub state: EndpointState,
     /// When the state began.
     pub since: Instant,
@@ -71,16 +71,17 @@ pub struct EndpointSnapshot {
     pub why: String,
     /// The failure behind the state, if there is one.
     pub failure: Option<FailureKind>,
-    /// When it was first up in this process.
+    /// When the endpoint was first up in this process.
     pub first_up_at: Option<Instant>,
     /// The last attempts of clients, if they failed, whatever the state is.
     pub failing: Option<FailureStreak>,
-    /// How it refuses clients, if its latest failures were those of a broker at a limit. Unlike
-    /// `failing`, this outlasts a success.
+    /// How the endpoint refuses clients, if its latest failures were those of a broker at a limit.
+    /// Unlike `failing`, this outlasts a success.
     pub refusal_at_limit: Option<ConnectFailure>,
     /// Drained by an operator, on this member or another.
     pub drain: bool,
-    /// Its name has two addresses, and with strict affinity the other one stands for the broker.
+    /// The endpoint's name has two addresses, and with strict affinity the other one stands for the
+    /// broker.
     pub is_spare_address: bool,
     /// What this instance itself detects, which it reports to the other members.
     pub reported_health: ReportedHealth,
@@ -88,22 +89,26 @@ pub struct EndpointSnapshot {
     pub dead_since: Option<Instant>,
     /// Since when the routing probe has found it outside its cluster, whatever its state.
     pub cut_off_since: Option<Instant>,
-    /// Since when it has been seen to evacuate, whatever its state; see [`EndpointSnapshot::confirmed_evacuation`].
+    /// Since when the endpoint has been seen to evacuate, whatever its state; see
+    /// [`EndpointSnapshot::confirmed_evacuation`].
     pub evacuating_since: Option<Instant>,
     /// Other members that see it evacuate.
     pub evacuating_for_peers: u16,
-    /// It takes no new connections, but only because of other members' reports, an ejection, or because it is full, is cut off, does not
-    /// reply to probes or clients, or has only its port open. It is therefore tried when no better endpoint is available.
+    /// The endpoint takes no new connections, but only because of other members' reports, an
+    /// ejection, or because it is full, is cut off, does not reply to probes or clients, or has
+    /// only its port open. It is therefore tried when no better endpoint is available.
     pub last_resort: bool,
-    /// It is half-open, and answers no client; see [`SILENT_AFTER`](crate::balance::SILENT_AFTER).
+    /// The endpoint is half-open, and answers no client; see
+    /// [`SILENT_AFTER`](crate::balance::SILENT_AFTER).
     pub is_silent: bool,
-    /// It is silent, but accepts the login of its probe. Perhaps it only leaves a few clients unanswered.
+    /// The endpoint is silent, but accepts the login of its probe. Perhaps it only leaves a few
+    /// clients unanswered.
     pub is_silence_disputed: bool,
     /// How the picker uses it, where that does not follow from the state: after a trial, and before its first probe has ended.
     pub used_as: Option<Eligibility>,
     /// Response time of the last successful probe.
     pub latency: Option<Duration>,
-    /// Its share of new connections.
+    /// The endpoint's share of new connections.
     pub share: ShareFactor,
 }
 
@@ -136,7 +141,8 @@ impl EndpointSnapshot {
         }
     }
 
-    /// Whether its connections may be closed without an operator, if it stays as it is for long enough.
+    /// Whether the endpoint's connections may be closed without an operator, if it stays as it is
+    /// for long enough.
     pub fn may_lose_clients(&self) -> bool {
         self.state == EndpointState::Vanished
             || self.dead_since.or(self.cut_off_since).or(self.evacuating_since).is_some()
@@ -174,14 +180,14 @@ impl EndpointSnapshot {
         self.evacuating_since.filter(|_| !has_peers || is_vanished || self.evacuating_for_peers > 0)
     }
 
-    /// Whether it serves clients, for readiness. An unproven endpoint does not count.
+    /// Whether the endpoint serves clients, for readiness. An unproven endpoint does not count.
     pub const fn serves(&self) -> bool {
         !matches!(self.state, EndpointState::Unproven)
             && !matches!(self.eligibility(), Eligibility::Closed)
     }
 
-    /// Why it is in its state, and for how long: "for 3 min: connection refused", "for another 32 s: ...". Empty for an endpoint that is up
-    /// and does not fail.
+    /// Why the endpoint is in its state, and for how long: "for 3 min: connection refused", "for
+    /// another 32 s: ...". Empty for an endpoint that is up and does not fail.
     pub fn explain(&self, now: Instant) -> String {
         let for_how_long = |since: Instant| HumanDuration(now.saturating_duration_since(since));
         match (self.state, &self.failing, self.until) {
@@ -201,7 +207,7 @@ impl EndpointSnapshot {
 /// Consecutive failures of clients on one endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailureStreak {
-    /// Their minimum number.
+    /// The number of failures, at least.
     pub attempts: u32,
     /// When the first one occurred.
     pub since: Instant,

@@ -32,20 +32,20 @@ const ENTRIES_MAX: usize = 32;
 pub struct ClientRequest {
     /// The client's address and port.
     pub peer: SocketAddr,
-    /// `None`: its client id is empty, or it has none.
+    /// The key of the client id. `None`: the id is empty, or the client has none.
     pub id: Option<ClientKey>,
-    /// When it began.
+    /// When the request began.
     pub since: Instant,
 }
 
 /// Why a request is not served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnservedCause {
-    /// It waits for a broker.
+    /// The request waits for a broker.
     Waiting,
-    /// It has failed, perhaps because of its CONNECT.
+    /// The request has failed, perhaps because of its CONNECT.
     Failed,
-    /// It has failed as any other would, such as without a connection to a broker.
+    /// The request has failed as any other would, such as without a connection to a broker.
     Unreachable,
 }
 
@@ -91,7 +91,8 @@ impl Entry {
         self.request.id.is_some() && self.request.id == other.id
     }
 
-    /// One client has one address, waits for one CONNACK at a time, and does not use two ids twice each.
+    /// Whether two requests are provably from different clients. One client has one address, waits
+    /// for one CONNACK at a time, and does not use two ids twice each.
     fn is_other_client(&self, other: &Self) -> bool {
         let both_from = self.request.since.max(other.request.since);
         let both_until = self.connected_until.min(other.connected_until);
@@ -162,7 +163,7 @@ impl UnservedClients {
         self.find_outage(|_| true, is_one_enough, now)
     }
 
-    /// Whether they show one without those that only wait.
+    /// Whether the failed requests alone show an outage, without those that only wait.
     pub(super) fn has_failed_all(&self, is_one_enough: bool, now: Instant) -> bool {
         self.find_outage(Entry::has_failed, is_one_enough, now).is_some()
     }

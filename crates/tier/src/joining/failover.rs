@@ -7,8 +7,9 @@ use crate::event::ConnectFailure;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// A later answer says little about its broker, because the cause of the wait may be common to
-/// all: an authentication backend that was down, or a hung node that held the cluster's locks.
+/// The longest time after which a refusal still counts as prompt. A later answer says little about
+/// its broker, because the cause of the wait may be common to all: an authentication backend that
+/// was down, or a hung node that held the cluster's locks.
 pub const PROMPT: Duration = Duration::from_secs(1);
 
 /// The pause before a client connects to the same broker again.
@@ -140,7 +141,8 @@ pub enum NextStep {
     RetrySameBroker,
     /// The client goes to the [`Destination`].
     TryAnotherBroker,
-    /// The same, but the next broker that reads the CONNECT is the last.
+    /// The client goes to the [`Destination`], and the next broker that reads its CONNECT is the
+    /// last that it tries.
     TryOneMoreBroker,
     /// The client gets the broker's refusal, or is closed.
     EndSearch,

@@ -17,7 +17,8 @@ fn reading(server: &DnsServer, resolv_conf: Option<&[u8]>, hosts: &[u8]) -> (Res
     (Resolver::with_origin(&settings(Vec::new()), origin), dir)
 }
 
-/// The same with the server in resolv.conf.
+/// A resolver that reads the server from a resolv.conf with these options, and the directory of its
+/// files.
 fn resolver(server: &DnsServer, options: &str, hosts: &str) -> (Resolver, PathBuf) {
     let text = format!("nameserver {}\n{options}\n", server.addr().ip());
     reading(server, Some(text.as_bytes()), hosts.as_bytes())

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 #[expect(clippy::struct_excessive_bools, reason = "each is the finding of another source")]
 pub(super) struct Candidate {
     pub(super) vanished: bool,
-    /// The other address of its name stands for the broker: see `address_pairs`.
+    /// Another address of the same name stands for the broker: see `address_pairs`.
     pub(super) is_spare_address: bool,
     pub(super) health: HealthState,
     /// The verdict of `health` comes from other members.
@@ -34,9 +34,9 @@ pub(super) struct Candidate {
     rechecked_at: Option<Instant>,
     /// When the first probe after a good one ended.
     failing_since: Option<Instant>,
-    /// Its share of new connections, and why it is reduced.
+    /// The endpoint's share of new connections, and why it is reduced.
     pub(super) slowness: (ShareFactor, String),
-    /// As the picker has found it.
+    /// Whether the picker has found the endpoint silent.
     pub(super) is_silent: bool,
     /// The broker has accepted the last probe as a client.
     accepts_probe: bool,
@@ -106,7 +106,8 @@ impl Candidate {
         self.outlier.probed(self.good_probes.is_last_good(), now);
     }
 
-    /// Whether its probes succeed, and it is shown as failing only because no client has come since the failures.
+    /// Whether the endpoint's probes succeed, and it is shown as failing only because no client has
+    /// come since the failures.
     pub(super) fn is_suspect(&self) -> bool {
         self.health.verdict() == ReportedHealth::Up
             && match self.outlier.phase() {
@@ -150,7 +151,7 @@ impl Candidate {
         self.streak.reset();
     }
 
-    /// Whether it is listed, and its first probe has not ended.
+    /// Whether the endpoint is listed, and its first probe has not ended.
     pub(super) fn is_unproven(&self) -> bool {
         !self.vanished && self.health.verdict() == ReportedHealth::Unproven
     }
@@ -159,7 +160,7 @@ impl Candidate {
         self.health.verdict() == ReportedHealth::Down
     }
 
-    /// Whether it is down, and its last probe succeeded.
+    /// Whether the endpoint is down, and its last probe succeeded.
     pub(super) const fn is_rising(&self) -> bool {
         self.health.is_rising()
     }
@@ -272,7 +273,7 @@ impl Candidate {
         }
     }
 
-    /// Whether only its ejection keeps it from taking new connections.
+    /// Whether only the endpoint's ejection keeps it from taking new connections.
     pub(super) fn would_be_usable(&self, drains: &BTreeSet<EndpointId>) -> bool {
         self.cause(drains.contains(&self.view.target.id)) == Cause::Failures
     }

@@ -247,7 +247,8 @@ impl PoolState {
         has_changed || self.is_any_rising
     }
 
-    /// Whether clients would wait for it, and not go to another broker: see [`crate::joining::failover`].
+    /// Whether clients would wait for the endpoint, and not go to another broker: see
+    /// [`crate::joining::failover`].
     fn is_waited_for(&self, candidate: &Candidate) -> bool {
         let Target { id, priority, .. } = candidate.view.target;
         let others = self.candidates.values().filter(|other| {
@@ -264,7 +265,7 @@ impl PoolState {
         others.any(|(_, candidate)| candidate.is_usable(&self.drains))
     }
 
-    /// The same for a result from the members that probe the endpoint for this one.
+    /// Takes a result like [`Self::probed`], from the members that probe the endpoint for this one.
     pub fn probed_by_peers(&mut self, id: EndpointId, result: ProbeResult, now: Instant) -> bool {
         self.update_candidate(id, |candidate| candidate.probed_by_peers(result, now))
     }

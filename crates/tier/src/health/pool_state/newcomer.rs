@@ -9,12 +9,12 @@ use super::candidate::Candidate;
 /// The standing of an endpoint without a probe result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Newcomer {
-    /// It was added to proven endpoints.
+    /// The endpoint was added to proven endpoints.
     #[default]
     Added,
     /// No endpoint is proven.
     AmongUnproven,
-    /// One of them is proven now. This one keeps its share.
+    /// Another endpoint has been proven since. This one keeps its share.
     Overtaken,
 }
 

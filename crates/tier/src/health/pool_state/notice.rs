@@ -26,7 +26,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub enum Notice {
     /// No endpoint takes new connections; with the number of endpoints in each state.
     NothingEligible(String),
-    /// The same, except for endpoints of last resort.
+    /// Only endpoints of last resort take new connections; with the number of endpoints in each
+    /// state.
     LastResort(String),
     /// A healthy endpoint takes new connections again.
     EligibleAgain,
@@ -51,9 +52,9 @@ pub enum Notice {
 enum EndpointShortage {
     #[default]
     None,
-    /// A healthy one.
+    /// The pool lacks a healthy endpoint.
     Good,
-    /// Any that takes connections, even as a last resort.
+    /// The pool lacks any endpoint that takes connections, even as a last resort.
     Any,
 }
 

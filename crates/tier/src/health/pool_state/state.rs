@@ -38,26 +38,26 @@ use crate::health::snapshot::EndpointState;
 use crate::members::peer::ReportedHealth;
 use std::collections::BTreeSet;
 
-/// In order of precedence: the first one that applies is shown.
+/// Why an endpoint is in its state, in order of precedence: the first cause that applies is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
     Vanished,
     /// Probes fail, those of this instance or of the members that probe for it.
     Probes,
     Operator,
-    /// Its probe reports that it is evacuating.
+    /// The endpoint's probe reports that it is evacuating.
     Evacuating,
     /// The probes of most other members do.
     EvacuatingElsewhere,
-    /// Its probe reports that it is full.
+    /// The endpoint's probe reports that it is full.
     Full,
-    /// It does not exchange messages with its cluster.
+    /// The endpoint does not exchange messages with its cluster.
     CutOff,
     /// Ejected because of clients' failures.
     Failures,
-    /// The other address of its name stands for the broker.
+    /// Another address of the same name stands for the broker.
     SpareAddress,
-    /// It is new, and the routing probe has not heard it in its cluster yet.
+    /// The endpoint is new, and the routing probe has not heard it in its cluster yet.
     Awaited,
     Trial,
     /// The MQTT port is open, and the API that is probed refuses connections.
@@ -66,9 +66,9 @@ pub(super) enum Cause {
     NoProbe,
     /// Most of the other members report it as down.
     DownElsewhere,
-    /// It leaves its CONNECTs unanswered.
+    /// The endpoint leaves its CONNECTs unanswered.
     Silent,
-    /// It is slower or more loaded than the others.
+    /// The endpoint is slower or more loaded than the others.
     Slowness,
     Healthy,
 }
@@ -195,7 +195,8 @@ impl Candidate {
         }
     }
 
-    /// Whether it is tried when no better endpoint is available. A silent one also gets its part before that.
+    /// Whether the endpoint is tried when no better endpoint is available. A silent one also gets
+    /// its part before that.
     pub(super) fn is_last_resort(&self, cause: Cause, drained: bool) -> bool {
         match cause {
             Cause::Probes => !drained && (self.relayed || self.health.is_silent()),
@@ -212,14 +213,14 @@ impl Candidate {
         }
     }
 
-    /// Whether it takes new connections now, regardless of the published view.
+    /// Whether the endpoint takes new connections now, regardless of the published view.
     pub(super) fn is_usable(&self, drains: &BTreeSet<EndpointId>) -> bool {
         let cause = self.cause(drains.contains(&self.view.target.id));
         !matches!(cause, Cause::CutOff | Cause::PortOnly | Cause::Silent)
             && takes_connections(cause.state())
     }
 
-    /// How the picker uses it, where its state does not say so.
+    /// How the picker uses the endpoint, where its state does not say so.
     pub(super) fn used_as(&self, cause: Cause) -> Option<Eligibility> {
         match cause {
             Cause::NoProbe if self.newcomer == Newcomer::Overtaken => Some(Eligibility::Open),

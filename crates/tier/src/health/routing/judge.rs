@@ -23,7 +23,7 @@ const ROUNDS_PER_CONTROL: u32 = 12;
 /// A broker that is listed and not down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoutedBroker {
-    /// Its address.
+    /// The broker's address.
     pub id: EndpointId,
     /// Backups are not judged: they are often another cluster on purpose.
     pub is_backup: bool,
@@ -36,7 +36,7 @@ enum Place {
     Outside,
     /// The broker gave no verdict, or too many others gave none.
     Unknown,
-    /// There is no cluster that it could be outside of.
+    /// No cluster is known that the broker could be outside of.
     NoCluster,
 }
 
@@ -82,7 +82,7 @@ impl BrokerRounds {
         self.is_healing = self.standing == RoutingStanding::CutOff && self.cleared == 1;
     }
 
-    /// Whether only its refusal of the probe keeps it waiting.
+    /// Whether only the broker's refusal of the probe keeps it waiting.
     fn is_held_back(&self) -> bool {
         self.standing == RoutingStanding::Awaited && self.awaited >= ROUNDS_OUTSIDE
     }
@@ -149,7 +149,8 @@ impl RoutingJudge {
         self.with_standing(RoutingStanding::Heard).next()
     }
 
-    /// That login was refused. So the same refusal says nothing about a new broker.
+    /// Records that the login at the broker from [`Self::control`] was refused. So the same refusal
+    /// says nothing about a new broker.
     pub fn record_refused_control(&mut self, obstacle: ProbeObstacle) {
         for rounds in self.brokers.values_mut() {
             if rounds.is_held_back() && rounds.failures.refusal() == Some(obstacle) {
@@ -164,7 +165,7 @@ impl RoutingJudge {
         self.renewals.iter().copied()
     }
 
-    /// One of them has arrived.
+    /// Records that a message from [`Self::renewals`] has arrived.
     pub fn record_renewal(&mut self, route: ProbeRoute) {
         self.renewals.remove(&route);
     }
@@ -177,7 +178,9 @@ impl RoutingJudge {
             | self.notice_healing(round, route.to)
     }
 
-    /// Without waiting for the end of the round: the clients that were locked out get in now, and a job would go on to close the others.
+    /// Notes at once that a cut-off broker reaches its cluster again, and returns whether it does.
+    /// This does not wait for the end of the round: the clients that were locked out get in now,
+    /// and a job would go on to close the others.
     fn notice_healing(&mut self, round: &ProbeRound, broker: EndpointId) -> bool {
         let is_apart = |rounds: &BrokerRounds| {
             rounds.standing == RoutingStanding::CutOff && rounds.cleared == 0 && !rounds.is_healing
@@ -233,7 +236,9 @@ impl RoutingJudge {
         self.renewals = self.next_renewals();
     }
 
-    /// Only for brokers that the old subscriptions reach again. A node that is apart may be unable to subscribe, and would give no verdict.
+    /// The messages that the next round sends to new subscriptions. They only concern cut-off
+    /// brokers that the old subscriptions reach again: a node that is apart may be unable to
+    /// subscribe, and would give no verdict.
     fn next_renewals(&self) -> BTreeSet<ProbeRoute> {
         let Some(to) = self.with_standing(RoutingStanding::Heard).next() else {
             return BTreeSet::new();

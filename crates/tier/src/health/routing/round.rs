@@ -19,9 +19,9 @@ const WITNESSES: usize = 3;
 /// A message that is published at one broker and expected at another, or at the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProbeRoute {
-    /// Where it is published.
+    /// Where the message is published.
     pub from: EndpointId,
-    /// Where it is expected.
+    /// Where the message is expected.
     pub to: EndpointId,
 }
 

@@ -36,11 +36,11 @@ pub enum RoutingStanding {
     /// New or restarted, and not heard yet. It gets no clients while a broker that is heard takes them.
     #[default]
     Awaited,
-    /// It exchanges messages with the cluster.
+    /// The broker exchanges messages with the cluster.
     Heard,
     /// Nothing is certain, so it is used as without the probe.
     Unjudged,
-    /// It is outside the cluster, and a last resort.
+    /// The broker is outside the cluster, and a last resort.
     CutOff,
 }
 
@@ -60,15 +60,16 @@ pub struct Split {
 pub enum ProbeObstacle {
     /// The broker refuses the probe's login, with this code.
     Login(u8),
-    /// It refuses the subscription.
+    /// The broker refuses the subscription.
     Subscribe,
-    /// It reads the probe's messages, and does not deliver them even to the probe.
+    /// The broker reads the probe's messages, and does not deliver them even to the probe.
     Publish,
-    /// It sends the probe other messages, which may be the probe's part of a shared subscription and would be lost.
+    /// The broker sends the probe other messages, which may be the probe's part of a shared
+    /// subscription and would be lost.
     ForeignMessages,
-    /// It refuses the probe's CONNECT with this code, which is not about the login.
+    /// The broker refuses the probe's CONNECT with this code, which is not about the login.
     Unavailable(u8),
-    /// It accepts the probe, and closes the connection before a round is over.
+    /// The broker accepts the probe, and closes the connection before a round is over.
     Closed,
     /// The probe completes no round, for no cause that it knows.
     Unanswered,
