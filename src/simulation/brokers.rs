@@ -118,9 +118,9 @@ pub(super) struct Brokers {
     /// By device.
     last_links: Vec<Option<usize>>,
     pub(super) links: Vec<Link>,
-    /// Those that take no new connections.
+    /// The brokers that take no new connections.
     pub(super) down: BTreeSet<usize>,
-    /// Those to which a TCP connect times out.
+    /// The brokers to which a TCP connect times out.
     pub(super) unreachable: BTreeSet<usize>,
     /// Since when the host of a broker has acknowledged nothing.
     pub(super) silent_hosts: BTreeMap<usize, Ms>,

@@ -9,14 +9,15 @@ pub(super) enum Change {
     Nothing,
     Password,
     ClientId,
-    /// Its token expires while it is connected, and it gets a new one only after a refusal.
+    /// The device's token expires while it is connected, and it gets a new one only after a
+    /// refusal.
     TokenWhenRefused,
 }
 
 /// Messages that the broker sends the device all the time, and that are lost if only a hold receives them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Feed {
-    /// Its part of a share group to which the broker has added it, without a SUBSCRIBE.
+    /// The device's part of a share group to which the broker has added it, without a SUBSCRIBE.
     BrokerMadeShare,
     /// With QoS 0, to a kept session. The broker would queue them for an absent client.
     AtMostOnce,
@@ -24,7 +25,7 @@ pub(super) enum Feed {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DeviceWill {
-    /// It is retained.
+    /// The topic of the will, which is retained.
     pub(super) topic: u32,
     pub(super) delay_s: u8,
 }
@@ -33,7 +34,7 @@ pub(super) struct DeviceWill {
 pub(super) struct Device {
     /// Unique within its tenant.
     pub(super) id: u32,
-    /// Its user name. The brokers keep the ids and topics of tenants apart.
+    /// The device's user name. The brokers keep the ids and topics of tenants apart.
     pub(super) tenant: u8,
     /// A device of another tenant has its id and its topic.
     pub(super) has_twin: bool,
@@ -41,17 +42,17 @@ pub(super) struct Device {
     pub(super) keeps_session: bool,
     pub(super) change: Change,
     pub(super) feed: Option<Feed>,
-    /// Its connection cannot move to a new process.
+    /// The device's connection cannot move to a new process.
     pub(super) has_tls: bool,
     /// The least and the most time until it is back. `None`: it stays away.
     pub(super) absence: Option<(Ms, Ms)>,
-    /// It gives up an attempt after this time. `None`: it waits for ever.
+    /// The device gives up an attempt after this time. `None`: it waits for ever.
     pub(super) patience: Option<Ms>,
     /// How it ends an attempt that it gives up. Paho's `disconnect()` sends a DISCONNECT first.
     pub(super) gives_up: LinkEnd,
     /// From then on, every broker refuses its password.
     pub(super) expires_at: Ms,
-    /// Its password, unless that changes with each CONNECT.
+    /// The device's password, unless that changes with each CONNECT.
     pub(super) token: u32,
 }
 
@@ -93,7 +94,7 @@ impl Device {
         }
     }
 
-    /// Its CONNECT of MQTT 5.0. `attempt` differs each time.
+    /// The device's CONNECT of MQTT 5.0. `attempt` differs each time.
     pub(super) fn connect(&self, attempt: u32) -> Vec<u8> {
         let varying = |change| if self.change == change { attempt } else { 0 };
         let text =

@@ -26,10 +26,10 @@ const SHARED_TOPICS: u32 = 1 << 20;
 enum Step {
     Restart(usize),
     Upgrade(usize),
-    /// It starts again after this time.
+    /// Kills the instance, which starts again after this time.
     Kill(usize, Ms),
     Stall(usize, Ms),
-    /// So many instances are cut off from the others.
+    /// This many instances are cut off from the others, for this time.
     Partition(usize, Ms),
     Empty(usize),
     Level,
@@ -85,7 +85,7 @@ impl Scenario {
         }
     }
 
-    /// Also returns a hash of all that happened.
+    /// Plays the scenario. Returns the verdict, and a hash of all that happened.
     fn play(self) -> (Verdict, u64) {
         self.setup.clone().run(move |world| async move {
             world

@@ -39,9 +39,9 @@ pub(super) enum Finding {
     WillOverdue,
     /// Guarantee 3.
     ConnectWaited,
-    /// It would have been in time, but for the workers' queue.
+    /// A connect would have been in time, but for the workers' queue.
     ConnectQueued,
-    /// The same, but for that queue and `join_rate`.
+    /// A connect would have been in time, but for the workers' queue and `join_rate`.
     ConnectPaced,
     ClientLockedOut,
     /// Guarantee 4.

@@ -10,7 +10,8 @@ use std::sync::Arc;
 /// Percent of the budget that the tier admits in every second.
 const KEPT: RangeInclusive<u32> = 95..=110;
 
-/// The same with the shortest wait, where unused budget is lost.
+/// Percent of the budget that the tier admits in every second with the shortest wait, where unused
+/// budget is lost.
 const KEPT_WITHOUT_QUEUE: RangeInclusive<u32> = 90..=110;
 
 const GREEDY: u64 = 0x5eed_0007;

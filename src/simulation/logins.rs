@@ -26,13 +26,14 @@ pub(super) enum Refusal {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Conduct {
     pub(super) during: Range<Ms>,
-    /// It reads nothing, and then works off all that has come. If that is soon, it is a stall.
+    /// The broker reads nothing, and then works off all that has come. If that is soon, it is a
+    /// stall.
     pub(super) hangs: bool,
-    /// It takes no more connections than this.
+    /// The broker takes no more connections than this.
     pub(super) limit: Option<(usize, Refusal)>,
     /// Percent of the devices, as at EMQX's licence (`emqx_license.erl`) or at the quota of a namespace (`emqx_mt_hookcb.erl`).
     pub(super) refuses_devices: Option<(u8, Refusal)>,
-    /// The one device whose password it lacks.
+    /// The only device whose password the broker lacks.
     pub(super) denies_device: Option<usize>,
     /// Percent of the CONNECTs, by chance.
     pub(super) refuses_by_chance: Option<(u8, Refusal)>,
@@ -44,7 +45,7 @@ pub(super) struct Conduct {
     pub(super) queue: Option<(Ms, u8)>,
     /// A login that has waited for so long is refused, and still checked.
     pub(super) refuses_after: Option<Ms>,
-    /// It drops a login whose connection has closed, and does not go on checking it.
+    /// The broker drops a login whose connection has closed, and does not go on checking it.
     pub(super) drops_abandoned: bool,
 }
 
@@ -93,7 +94,7 @@ pub(super) struct LoginCounts {
 #[derive(Default)]
 pub(super) struct LoginDesk {
     pub(super) conduct: Conduct,
-    /// It is fair, so it is a queue.
+    /// The turn to have a login checked. The mutex is fair, so it acts as a queue.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// When it has read a CONNECT, and of which device.
     connects: Vec<(Ms, usize)>,

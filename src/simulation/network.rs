@@ -38,14 +38,14 @@ struct Inbox {
 pub(super) struct DatagramCounts {
     pub(super) sent: u64,
     pub(super) bytes: u64,
-    /// They found a full socket buffer.
+    /// Datagrams that found a full socket buffer.
     pub(super) overflowed: u64,
 }
 
 pub(super) struct Wires {
     pub(super) delay: RangeInclusive<Ms>,
     pub(super) loss: f64,
-    /// These hosts reach only each other.
+    /// The hosts that are cut off, and reach only each other.
     pub(super) apart: BTreeSet<IpAddr>,
     pub(super) counts: DatagramCounts,
     inboxes: BTreeMap<SocketAddr, Inbox>,

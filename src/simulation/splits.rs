@@ -106,7 +106,7 @@ impl Scenario {
         }
     }
 
-    /// It is the same in each play.
+    /// The device with this id, which is the same in each play of the scenario.
     fn device(&self, id: u32) -> Device {
         let mut rng = Rng::with_seed(self.setup.seed << 16 | u64::from(id));
         let absence = rng.u32(self.absence.0..=self.absence.1);

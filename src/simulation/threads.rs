@@ -33,7 +33,7 @@ pub(super) enum Role {
     /// Clients, brokers, the network and the test. Their work takes no time.
     Outside,
     Control,
-    /// It replies when its work is done, so the tasks that it wakes wait for that.
+    /// The thread replies when its work is done, so the tasks that it wakes wait for that.
     Visitor,
     Other,
 }
@@ -135,7 +135,7 @@ struct ThreadState {
     ready: VecDeque<usize>,
     /// See [`Role::Visitor`].
     late_wakes: Vec<usize>,
-    /// It is in `runnable` or in `busy`.
+    /// The thread is in `runnable` or in `busy`.
     is_listed: bool,
     is_dead: bool,
 }
@@ -217,7 +217,7 @@ impl Scheduler {
         }))
     }
 
-    /// Its work takes `slowness` times as long as on an idle machine.
+    /// Adds a thread whose work takes `slowness` times as long as on an idle machine.
     pub(super) fn thread(self: &Arc<Self>, role: Role, slowness: f64) -> SimulatedThread {
         let all = &mut self.threads.lock().all;
         all.push(ThreadState {

@@ -23,7 +23,7 @@ pub(super) struct Setup {
     pub(super) seed: u64,
     pub(super) instances: usize,
     pub(super) brokers: usize,
-    /// So many of the last brokers are backups.
+    /// How many of the last brokers are backups.
     pub(super) backups: usize,
     /// The pool has a fallback, whose only broker has the number after the pool's own.
     pub(super) has_fallback: bool,
@@ -31,10 +31,10 @@ pub(super) struct Setup {
     pub(super) has_mqtt_probe: bool,
     /// Lines of TOML with dotted keys, for all instances.
     pub(super) settings: String,
-    /// The same for their pool.
+    /// Lines of TOML with dotted keys, for the pool of all instances.
     pub(super) pool_settings: String,
     pub(super) has_zones: bool,
-    /// Of each instance.
+    /// The number of workers of each instance.
     pub(super) workers: u32,
     /// How many times as long as on an idle machine the instances' work takes.
     pub(super) slowness: f64,
@@ -268,7 +268,7 @@ impl World {
         self.connect(device, Some(instance));
     }
 
-    /// One of the devices that have been connected for a second disconnects for good.
+    /// Disconnects for good one of the devices that have been connected for a second.
     pub(super) fn let_one_leave(&self) {
         let mut brokers = self.brokers.lock();
         let links = brokers.links.iter().enumerate();
@@ -318,7 +318,7 @@ impl World {
 
     // Processes.
 
-    /// Those of one instance or of all, oldest first.
+    /// The running processes of one instance or of all, oldest first.
     pub(super) fn running(&self, instance: Option<usize>) -> Vec<Arc<Process>> {
         let processes = self.processes.lock();
         let meant =
@@ -326,7 +326,7 @@ impl World {
         meant.filter_map(|entry| entry.running.clone()).collect()
     }
 
-    /// The one that has the instance's name and its admin API.
+    /// The process that has the instance's name and its admin API.
     pub(super) fn process(&self, instance: usize) -> Arc<Process> {
         self.running(Some(instance)).pop().expect("the instance runs")
     }
@@ -401,7 +401,7 @@ impl World {
         }
     }
 
-    /// These instances reach only each other. Returns when that is over.
+    /// Lets these instances reach only each other. Returns when that is over.
     pub(super) async fn partition(&self, instances: Range<usize>, lasts: Ms) {
         self.record_fault(FaultKind::Partition, lasts);
         self.network.0.lock().apart =

@@ -64,7 +64,8 @@ pub struct SessionsView {
     /// Clients with kept sessions that are not back after `goodbye.hold`. They are counted for ten
     /// minutes.
     pub overdue: usize,
-    /// Those that were forwarded unread, for ten minutes. Whether they have kept sessions, or are back, is unknown.
+    /// Closed clients that were forwarded unread, for ten minutes. Whether they have kept sessions,
+    /// or are back, is unknown.
     pub unread: usize,
     /// All that have not tried to connect again, until 5 s after the last close.
     pub returning: usize,

@@ -22,21 +22,22 @@ pub(super) enum AffinityKey {
 /// How one broker fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultKind {
-    /// It loses its connections, and its port is closed.
+    /// The broker loses its connections, and its port is closed.
     Dies,
     /// TCP connects time out.
     Unreachable,
-    /// It reads nothing, and later processes all that it was sent.
+    /// The broker reads nothing, and later processes all that it was sent.
     Stalls,
-    /// It answers no CONNECT, and closes when the client does.
+    /// The broker answers no CONNECT, and closes when the client does.
     LoginsHang,
-    /// It answers "server unavailable" after about 3 s, as when its authentication backend times out.
+    /// The broker answers "server unavailable" after about 3 s, as when its authentication backend
+    /// times out.
     RefusesLate,
-    /// It is at its own connection limit.
+    /// The broker is at its own connection limit.
     Full(Refusal),
     /// An operator has lowered its `max_connections`.
     Limited,
-    /// It answers "not authorized" to everyone.
+    /// The broker answers "not authorized" to everyone.
     Denies,
 }
 
@@ -99,7 +100,7 @@ pub(super) enum Order {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LostPasswords {
     Nowhere,
-    /// Those that had a fault.
+    /// Only the brokers that had a fault.
     AtFaultyBrokers,
     /// All brokers of the pool, as soon as no instance uses the fallback.
     AfterTheReturn,
@@ -113,9 +114,9 @@ pub(super) struct Scenario {
     pub(super) devices: u32,
     pub(super) patience: Option<Ms>,
     pub(super) changing_id_percent: u8,
-    /// These devices are denied once at each reconnect, and then get in.
+    /// The percentage of devices that are denied once at each reconnect, and then get in.
     pub(super) renewing_percent: u8,
-    /// So many further devices keep trying, and no broker accepts them.
+    /// The number of further devices that keep trying, and that no broker accepts.
     pub(super) outsiders: u32,
     /// While the faults last, so many devices reconnect at once, with this time between two waves.
     pub(super) wave: u32,

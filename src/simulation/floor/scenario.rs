@@ -16,11 +16,11 @@ pub(super) const BACK_OFF: Range<Ms> = 1000..4000;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fleet {
-    /// So many devices, with this time between them.
+    /// This many devices connect, with this time between them.
     Quiet(u32, Ms),
     /// Devices a second, for as long as the fault lasts.
     Steady(u32),
-    /// So many devices at once, this long after the fault has begun.
+    /// This many devices connect at once, this long after the fault has begun.
     Burst(u32, Ms),
 }
 
@@ -29,9 +29,9 @@ pub(super) struct Scenario {
     pub(super) setup: Setup,
     /// Devices for each broker that are connected before.
     pub(super) old: u32,
-    /// So many brokers have the conduct.
+    /// How many brokers have the conduct.
     pub(super) faulty: usize,
-    /// Its times count from the end of the old devices' arrival.
+    /// How the faulty brokers behave. The times count from the end of the old devices' arrival.
     pub(super) conduct: Conduct,
     pub(super) fleet: Fleet,
     pub(super) patience: Option<Ms>,
@@ -47,7 +47,7 @@ pub(super) struct Scenario {
 pub(super) struct Habits {
     pub(super) with_will: u8,
     pub(super) changing_id: u8,
-    /// They send a DISCONNECT when they give up.
+    /// The percentage of devices that send a DISCONNECT when they give up.
     pub(super) disconnecting: u8,
     /// No broker accepts their password. Newcomers have good ones.
     pub(super) expired: u8,

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Why a broker may get fewer clients than another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Handicap {
-    /// It really refuses clients, whatever the tier thinks.
+    /// The broker really refuses clients, whatever the tier thinks.
     Refuses,
-    /// It really hangs, or is slow.
+    /// The broker really hangs, or is slow.
     Delays,
     /// This instance rightly takes it for silent. That tells brokers apart that all have a fault.
     Silent(usize),
-    /// The same for slowness.
+    /// This instance rightly takes the broker for slow.
     Slow(usize),
     /// This instance takes it for silent or slow, and it would answer a good client at once.
     Misjudged(usize),

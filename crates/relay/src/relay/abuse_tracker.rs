@@ -24,7 +24,7 @@ pub struct AbuseTracker {
     is_on: AtomicBool,
     table: Mutex<Option<Table>>,
     verdict_ready: Notify,
-    /// There are new violations to report to the other members.
+    /// Notified when there are new violations to report to the other members.
     reports_changed: Notify,
     /// The last reports from the other members were not empty.
     has_peer_reports: AtomicBool,

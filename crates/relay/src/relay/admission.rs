@@ -40,7 +40,7 @@ pub trait Admission {
 pub struct CountedSource {
     /// A hash that is the same in all processes.
     pub source: u64,
-    /// Its limit of connections.
+    /// The source's limit of connections.
     pub max: u32,
 }
 

@@ -35,11 +35,11 @@ pub(super) const PIECES: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum BusiestKind {
-    /// Its client id.
+    /// The client's client id.
     ClientId,
-    /// Its user name.
+    /// The client's user name.
     User,
-    /// Its address; an IPv6 address stands for its /64.
+    /// The client's address; an IPv6 address stands for its /64.
     Address,
 }
 
@@ -59,13 +59,13 @@ pub struct ConnectStats {
     pub name: String,
     /// Connections, at least.
     pub connects: u32,
-    /// Those of them that got no broker.
+    /// The connections among `connects` that got no broker.
     pub refused: u32,
     /// Application bytes, both directions together.
     pub bytes: u64,
     /// How the last one ended.
     pub last_reason: CloseReason,
-    /// Time since then.
+    /// The time since the last connection ended.
     pub last_ago: Duration,
     /// The reason of the last refusal.
     pub last_refusal: Option<CloseReason>,
@@ -76,9 +76,9 @@ pub struct ConnectStats {
 pub struct RefusedAddress {
     /// The address; an IPv6 address stands for its /64.
     pub name: String,
-    /// The reason of its last refusal.
+    /// The reason of the address' last refusal.
     pub reason: CloseReason,
-    /// Its refusals within [`WINDOW`], at least.
+    /// The address' refusals within [`WINDOW`], at least.
     pub refused: u32,
 }
 

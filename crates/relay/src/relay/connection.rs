@@ -49,12 +49,13 @@ pub enum RevocationState {
 /// The shared state of a connection. Its sockets belong to the session.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// Its key is the connection's index in the registry.
+    /// Wakes the connection. The waker's key is the connection's index in the registry.
     pub(super) waker: Waker,
     accepted_as: Arc<ConnectionOrigin>,
     /// Set when another pool than the listener's serves the client, or has refused it.
     routed: OnceLock<Arc<ConnectionOrigin>>,
-    /// The other end of the client's socket; see [`Details::client`].
+    /// The remote address of the client's socket, which may be a balancer's; see
+    /// [`Details::client`].
     pub(super) peer: SocketAddr,
     pub(super) accepted: Instant,
     client_readiness: SocketReadiness,
@@ -152,7 +153,8 @@ impl Connection {
         self.requests.load(Relaxed) & (CHECK | ORDER | MIGRATE | PING | HOST | RECHECK) != 0
     }
 
-    /// The reason for which it is to be closed, if that was ordered. It is final: a connection gets no second order.
+    /// The reason for which the connection is to be closed, if that was ordered. It is final: a
+    /// connection gets no second order.
     pub(super) fn order(&self) -> Option<CloseReason> {
         if self.requests.load(Acquire) & ORDER == 0 {
             return None;
@@ -265,7 +267,8 @@ impl Connection {
         self.active_at.load(Relaxed)
     }
 
-    /// A panic in another connection must not stop the worker: the data under this lock is valid after every statement.
+    /// Locks the details. A panic in another connection must not stop the worker: the data under
+    /// this lock is valid after every statement.
     pub(super) fn details(&self) -> MutexGuard<'_, Details> {
         self.details.lock()
     }

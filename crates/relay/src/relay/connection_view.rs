@@ -19,7 +19,7 @@ use tidegate_tier::wills::{ClientKeys, WillKey};
 pub struct CloseRecord {
     /// The reason.
     pub reason: CloseReason,
-    /// The error behind it.
+    /// The error behind the close reason.
     pub cause: Option<Box<str>>,
     /// The time.
     pub at: Instant,
@@ -33,22 +33,23 @@ pub struct ChosenConnection {
 }
 
 impl ChosenConnection {
-    /// Its index in its worker's registry.
+    /// The connection's index in its worker's registry.
     pub fn key(&self) -> u32 {
         self.connection.waker.key
     }
 
-    /// Its listener and its pool.
+    /// The connection's listener and its pool.
     pub fn origin(&self) -> &ConnectionOrigin {
         self.connection.origin()
     }
 
-    /// Whether its client has made a TLS handshake with this instance.
+    /// Whether the connection's client has made a TLS handshake with this instance.
     pub fn has_tls(&self) -> bool {
         self.connection.details().tls.is_some()
     }
 
-    /// Has its worker check the client's certificate against the current revocation lists.
+    /// Has the connection's worker check the client's certificate against the current revocation
+    /// lists.
     pub fn ask_revocation(&self) {
         self.connection.request_recheck();
     }
@@ -69,7 +70,8 @@ impl ChosenConnection {
         details.endpoint.filter(|_| details.level.is_none())
     }
 
-    /// The key of its client id, by which the client's return is recognised, and when the connection began.
+    /// The key of the connection's client id, by which the client's return is recognised, and when
+    /// the connection began.
     pub fn client_key(&self) -> Option<(WillKey, Instant)> {
         let id = self.connection.details().keys(self.connection.origin()).id?;
         Some((id, self.connection.accepted))
@@ -133,7 +135,8 @@ impl ConnectionView<'_> {
         }
     }
 
-    /// Has its worker find out whether the broker's host has been silent for `grace`. Repeat it for a newer result.
+    /// Has the connection's worker find out whether the broker's host has been silent for `grace`.
+    /// Repeat it for a newer result.
     pub fn ask_host(&self, grace: Duration) {
         self.connection.request_host_watch(Some(grace));
     }
@@ -153,22 +156,22 @@ impl ConnectionView<'_> {
         self.connection.host.is_silent()
     }
 
-    /// Whether [`ChosenConnection::ask_revocation`] has found its certificate revoked.
+    /// Whether [`ChosenConnection::ask_revocation`] has found the client's certificate revoked.
     pub fn is_revoked(&self) -> bool {
         self.connection.revocation() == RevocationState::Revoked
     }
 
-    /// Whether it has an order to close.
+    /// Whether the connection has an order to close.
     pub fn is_closing(&self) -> bool {
         self.connection.has_close_order()
     }
 
-    /// Whether it is to move to another process.
+    /// Whether the connection is to move to another process.
     pub fn is_moving(&self) -> bool {
         self.connection.is_migration_requested()
     }
 
-    /// When it was accepted.
+    /// When the connection was accepted.
     pub fn accepted(&self) -> Instant {
         self.connection.accepted
     }
@@ -178,7 +181,7 @@ impl ConnectionView<'_> {
         self.details.client(self.connection.peer)
     }
 
-    /// Its client id, truncated if long; `None` before the CONNECT.
+    /// The client id, truncated if long; `None` before the CONNECT.
     pub fn client_id(&self) -> Option<&str> {
         self.details.client_id.as_deref()
     }
@@ -188,7 +191,7 @@ impl ConnectionView<'_> {
         self.details.facts(self.connection.peer)
     }
 
-    /// Its listener and pool.
+    /// The connection's listener and pool.
     pub fn origin(&self) -> &ConnectionOrigin {
         self.connection.origin()
     }
@@ -198,17 +201,17 @@ impl ConnectionView<'_> {
         self.details.level
     }
 
-    /// What a disconnect means for it. `None` before the CONNECT, and for other protocols.
+    /// What a disconnect means for the client. `None` before the CONNECT, and for other protocols.
     pub fn class(&self) -> Option<ClientClass> {
         self.details.class()
     }
 
-    /// For how much longer its will is held after a planned close.
+    /// For how much longer the client's will is held after a planned close.
     pub fn will_held_for(&self, wills: &Wills) -> Option<Duration> {
         wills.held_for(self.details.will.as_ref()?.login?)
     }
 
-    /// The keys of the holds that it may end.
+    /// The keys of the holds that the connection may end.
     pub fn comeback_keys(&self) -> ClientKeys {
         self.details.comeback_keys(self.origin())
     }
@@ -218,7 +221,7 @@ impl ConnectionView<'_> {
         self.details.tls.map(TlsVersion::name)
     }
 
-    /// The broker that serves or refused it.
+    /// The broker that serves or refused the client.
     pub const fn endpoint(&self) -> Option<EndpointId> {
         self.details.endpoint
     }
@@ -259,7 +262,7 @@ impl ConnectionView<'_> {
         self.details.tried.as_deref().map_or(&[], Vec::as_slice)
     }
 
-    /// The code of the CONNACK that refused it.
+    /// The code of the CONNACK that refused the client.
     pub const fn connack(&self) -> Option<u8> {
         self.details.connack
     }
@@ -292,7 +295,7 @@ impl ConnectionView<'_> {
         WorkerClock::TICK * ticks
     }
 
-    /// How it ended; `None` while it is open.
+    /// How the connection ended; `None` while it is open.
     pub const fn ending(&self) -> Option<&CloseRecord> {
         self.ending
     }

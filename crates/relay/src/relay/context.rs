@@ -21,7 +21,8 @@ pub const LEGACY_RULE: &str = "tls.legacy_pool";
 /// The contexts of other pools by TLS server name; `None` only while they are built.
 pub type SniRoutes = ServerNames<Option<Arc<ListenerContext>>>;
 
-/// The same context twice, with other tallies. So the bytes of a connection are counted by zone, and a message costs no more.
+/// Two copies of a context with separate tallies, one for near brokers and one for far ones. So the
+/// bytes of a connection are counted by zone, and a message costs no more.
 #[derive(Clone, Debug)]
 pub struct ZoneContexts {
     /// Decides which of the two applies.
@@ -60,10 +61,11 @@ pub struct ListenerContext {
     pub legacy: Option<Arc<Self>>,
     /// The listener's rules, with the contexts of their pools. Empty in those contexts.
     pub rules: Vec<(Arc<Rule>, Arc<Self>)>,
-    /// The same context without `routes`, `legacy` and `rules`, if it has any. A joined client
-    /// changes to it, or it would keep the contexts of all rules alive after a reload.
+    /// A copy of this context without `routes`, `legacy` and `rules`, if it has any. A joined
+    /// client changes to the copy, or it would keep the contexts of all rules alive after a reload.
     pub without_rules: Option<Arc<Self>>,
-    /// The same listener with the pool that clients go to while this one accepts none.
+    /// This listener's context for the fallback pool, to which clients go while this pool accepts
+    /// none.
     pub fallback: Option<Arc<Self>>,
     /// The held wills of the instance.
     pub wills: Arc<Wills>,

@@ -46,17 +46,19 @@ pub(super) struct Details {
     /// For a client that has a will, or may end the hold of one.
     #[serde(flatten)]
     pub(super) will: Option<Box<WillRecord>>,
-    /// An earlier release accepted it, and recorded neither its will's topic nor its subscriptions.
+    /// An earlier release accepted the connection, and recorded neither its will's topic nor its
+    /// subscriptions.
     #[serde(default = "is_from_earlier_release")]
     pub(super) is_will_unknown: bool,
-    /// It may have subscribed to a share group.
+    /// The client may have subscribed to a share group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_sharing: bool,
     #[serde(skip)]
     pub(super) tls: Option<TlsVersion>,
     pub(super) identity: ClientNames,
     pub(super) endpoint: Option<EndpointId>,
-    /// Before that, the broker for whose answer it has been waiting for a while.
+    /// While the client has no endpoint: the broker for whose answer it has been waiting for a
+    /// while.
     #[serde(skip)]
     pub(super) awaited: Option<Box<AwaitedBroker>>,
     pub(super) why: Option<PickReason>,
@@ -72,12 +74,12 @@ pub(super) struct Details {
     pub(super) join_ms: u32,
     pub(super) keep_alive_s: u16,
     pub(super) attempts: u16,
-    /// The code of the CONNACK that refused it.
+    /// The code of the CONNACK that refused the client.
     pub(super) connack: Option<u8>,
-    /// The close code of its WebSocket.
+    /// The close code of the client's WebSocket.
     #[serde(skip)]
     pub(super) close_code: Option<CloseCode>,
-    /// Another thread has ordered to close it for this reason.
+    /// Another thread has ordered to close the connection for this reason.
     #[serde(skip)]
     pub(super) order: Option<CloseReason>,
 }
@@ -97,16 +99,19 @@ pub(super) struct AwaitedBroker {
 /// What a hold needs to know about a client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct WillRecord {
-    /// `None`: a later CONNECT would not show that it is the same client, because it has no client id, or uses enhanced authentication.
+    /// The hash of the client's login. `None`: a later CONNECT would not show that it is the same
+    /// client, because it has no client id, or uses enhanced authentication.
     #[serde(rename = "will_key")]
     pub(super) login: Option<WillKey>,
-    /// Required, so that a connection from an earlier release has no record and is not held.
+    /// The topic of the client's will. The field is required in a hand-over, so that a connection
+    /// from an earlier release has no record and is not held.
     #[serde(rename = "will_topic", deserialize_with = "Option::deserialize")]
     pub(super) topic: Option<WillTopic>,
-    /// It has found a hold, so it replaces no other client with the same will topic.
+    /// The client has found a hold, so it replaces no other client with the same will topic.
     #[serde(rename = "will_is_known", default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_known: bool,
-    /// It has sent a SUBSCRIBE, or resumed a session. An earlier release did not record that.
+    /// The client has sent a SUBSCRIBE, or resumed a session. An earlier release did not record
+    /// that.
     #[serde(default = "is_from_earlier_release")]
     pub(super) may_have_subscribed: bool,
 }
@@ -115,10 +120,12 @@ pub(super) struct WillRecord {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct WillTopic {
     key: WillKey,
-    /// Truncated like a client id. A reload may add exceptions for it.
+    /// The topic, truncated like a client id. It is kept because a reload may add exceptions for
+    /// it.
     pub(super) text: Box<str>,
     pub(super) is_retained: bool,
-    /// Whatever its session expiry is: Mosquitto also delays the will of a session that has ended.
+    /// Whether the will has a delay, whatever the session expiry is: Mosquitto also delays the will
+    /// of a session that has ended.
     pub(super) has_delay: bool,
 }
 
@@ -133,7 +140,7 @@ impl WillTopic {
     }
 }
 
-/// One byte, because every connection stores it.
+/// The TLS version of a connection. It takes one byte, because every connection stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TlsVersion {
     V12,
@@ -239,7 +246,7 @@ impl Details {
         Some(WillKey::of([Some(origin.pool.as_bytes()), Some(address.as_bytes())]))
     }
 
-    /// The keys of the holds that it may end, once a broker has accepted it.
+    /// The keys of the holds that the connection may end, once a broker has accepted it.
     pub(super) fn comeback_keys(&self, origin: &ConnectionOrigin) -> ClientKeys {
         let (keys, is_known) =
             (self.keys(origin), self.will.as_ref().is_some_and(|will| will.is_known));

@@ -63,9 +63,10 @@ struct Events(Vec<Event>);
 
 struct Task {
     shared: Arc<Background>,
-    /// `None` when it has ended.
+    /// The task's future. `None` when it has ended.
     future: Option<inbox::LocalTask>,
-    /// With several places in the agenda, an accept loop would run ahead of the connections that it has accepted.
+    /// Whether the task waits in the agenda. It gets only one place there, or an accept loop would
+    /// run ahead of the connections that it has accepted.
     is_in_agenda: bool,
 }
 
@@ -192,7 +193,8 @@ impl<P: Admission + 'static> EventLoop<P> {
             {
                 connection.readiness(token.side).on_event(token.number, flags);
                 if connection.is_scheduled() {
-                    // It has yielded, or is in the agenda. An extra poll here would delay connections with messages.
+                    // The connection has yielded, or is in the agenda, and is polled from there. An
+                    // extra poll here would delay connections with messages.
                     continue;
                 }
                 // Ends are only deferred in a long turn: the last messages of these clients are among the events.

@@ -272,9 +272,11 @@ impl ConnectionGuard {
         registry.charge(self.connection.waker.key, &mut self.charge, buffered, clock.now());
     }
 
-    /// The same before the join. Small buffers, the usual case, are not counted.
+    /// Updates what is buffered for a connection that has no broker yet. Small buffers, the usual
+    /// case, are not counted.
     pub(super) fn charge_setup(&mut self, bytes: usize) {
-        /// A CONNECT without a will or a token, a `ClientHello`.
+        /// The most bytes that are not counted: enough for a `ClientHello`, or a CONNECT without a
+        /// will or a token.
         const USUAL_BYTES: usize = 2048;
         self.has_sent |= bytes > 0;
         if bytes > USUAL_BYTES {

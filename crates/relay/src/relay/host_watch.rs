@@ -13,7 +13,8 @@ use tidegate_tier::closing::down::{HostProbing, HostReading};
 /// The bit of [`HostWatch::probing`] for a silent host. A grace has at most 3600 s.
 const SILENT: u16 = 1 << 15;
 
-/// Four bytes, because every connection has one.
+/// The watch on a broker's host, for one connection. It takes four bytes, because every connection
+/// has one.
 #[derive(Debug, Default)]
 pub(super) struct HostWatch {
     /// `on_down_grace` in seconds, and at least 1, while the host is asked. Otherwise 0. Only the closer writes it.

@@ -14,7 +14,7 @@ pub(super) enum NameField {
     Certificate,
     /// The server name that the client requested in TLS.
     Server,
-    /// The path of its WebSocket, without the query, which may contain a token.
+    /// The path of the client's WebSocket, without the query, which may contain a token.
     Path,
     /// The `Origin` header.
     Origin,

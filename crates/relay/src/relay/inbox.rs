@@ -22,7 +22,7 @@ pub struct AcceptedConnection<P> {
     pub context: Arc<ListenerContext>,
     /// Non-blocking.
     pub socket: TcpStream,
-    /// The other end of the socket.
+    /// The remote address of the socket.
     pub client: SocketAddr,
     /// Dropped when the connection ends.
     pub admitted: P,

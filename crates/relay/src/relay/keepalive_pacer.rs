@@ -9,7 +9,7 @@ use std::time::Duration;
 use tidegate_runtime::clock::now;
 use tidegate_tier::sockets::keepalive::{KeepaliveQueue, KeepaliveTurn, is_paced};
 
-/// Only the worker's own thread uses it.
+/// Wakes a worker for the TCP keepalive probes that are due. Only the worker's own thread uses it.
 #[derive(Debug)]
 pub(super) struct KeepalivePacer {
     queue: Mutex<KeepaliveQueue>,

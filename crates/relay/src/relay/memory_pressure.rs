@@ -21,9 +21,9 @@ const MISSED_READINGS_MAX: u64 = 4;
 pub struct MemoryPressure {
     is_tight: AtomicBool,
     has_excess: AtomicBool,
-    /// Since the last reading.
+    /// The bytes that the workers have forwarded since the last reading of the memory.
     forwarded_bytes: AtomicU64,
-    /// 0: there is no limit.
+    /// After how many forwarded bytes the memory is read again. 0: there is no limit.
     bytes_until_reading: AtomicU64,
     reading_due: Notify,
     closes: AtomicU64,
@@ -65,7 +65,7 @@ impl MemoryPressure {
     }
 }
 
-/// One worker's side of it. Only that worker's thread uses it.
+/// One worker's side of the [`MemoryPressure`]. Only that worker's thread uses it.
 #[derive(Debug)]
 pub(super) struct WorkerPressure {
     shared: Arc<MemoryPressure>,

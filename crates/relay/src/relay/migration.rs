@@ -19,16 +19,16 @@ use tidegate_brokers::pool::{PickContext, PickReason, Slot};
 use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
 
-/// A joined connection with its sockets, see the module.
+/// A joined connection with its sockets, on its way to another process.
 #[derive(Debug)]
 pub struct MigratedConnection {
     /// What is known about the connection.
     pub state: ConnectionState,
-    /// Its sockets.
+    /// The connection's sockets.
     pub sockets: Sockets,
-    /// Its slot at the broker, as long as this process counts it.
+    /// The connection's slot at the broker, as long as this process counts it.
     pub slot: Slot,
-    /// Counts it as open in this process as long as it may come back.
+    /// Counts the connection as open in this process as long as it may come back.
     pub(super) counted: Option<MigrationGuard>,
 }
 
@@ -68,26 +68,27 @@ pub struct Sockets {
 /// The state of a connection without its sockets.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ConnectionState {
-    /// The name of the listener that accepted it.
+    /// The name of the listener that accepted the connection.
     pub listener: String,
-    /// The pool that chose its broker.
+    /// The pool that chose the connection's broker.
     pub pool: String,
-    /// The pool that it would belong to, and whose fallback serves it.
+    /// The pool that the connection would belong to, and whose fallback serves it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) instead_of: Option<String>,
     /// The client's address.
     pub client: SocketAddr,
-    /// The limits that it counted towards in the old process.
+    /// The limits that the connection counted towards in the old process.
     #[serde(default)]
     pub counts_for: Vec<CountedSource>,
     pub(super) age: Duration,
-    /// From the client, and to it.
+    /// The bytes from the client, and to the client.
     pub(super) bytes: (u64, u64),
     pub(super) details: Details,
     pub(super) idle: IdleTimeouts,
     pub(super) tail: DisconnectHint,
     pub(super) is_owed: bool,
-    /// Its packets are being followed, and both sides are between two packets. Releases that do not read `position` use only this.
+    /// The connection's packets are being followed, and both sides are between two packets.
+    /// Releases that do not read `position` use only this.
     pub(super) is_between_packets: bool,
     pub(super) framed: FramedSides,
     /// Releases that do not write this only move connections between packets and frames.
@@ -122,7 +123,8 @@ impl ConnectionState {
         Some((endpoint?, why?, pick_context))
     }
 
-    /// Names its broker by the endpoint of this process. Earlier releases have an endpoint for each of a broker's addresses.
+    /// Names the connection's broker by the endpoint of this process. Earlier releases have an
+    /// endpoint for each of a broker's addresses.
     pub fn resolve_alias(&mut self, aliases: &Aliases) {
         self.details.endpoint = self.details.endpoint.map(|address| aliases.broker(address));
     }

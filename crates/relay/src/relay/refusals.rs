@@ -63,7 +63,7 @@ impl RefusalSummary {
     }
 }
 
-/// The refusals of one worker, see the module.
+/// The clients that one worker has refused lately, with one record per source.
 #[derive(Debug)]
 pub struct RefusalTable {
     key: SourceKey,
@@ -160,7 +160,8 @@ fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// There are only as many names as configured listeners.
+/// The index of a name in `names`, to which it is added if necessary. The list stays short: there
+/// are only as many names as configured listeners.
 fn position(names: &mut Vec<String>, name: &str) -> u16 {
     let known = names.iter().position(|known| known == name);
     let position = known.unwrap_or_else(|| {

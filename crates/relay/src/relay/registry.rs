@@ -72,9 +72,10 @@ struct Table {
 /// Sends connections to the process that takes over.
 #[derive(Clone, Debug)]
 pub struct MigrationSink {
-    /// Its capacity limits how many connections can wait.
+    /// The queue to the other process. Its capacity limits how many connections can wait.
     pub to: mpsc::Sender<MigratedConnection>,
-    /// That process has our [`super::POSITION_LAYOUT`], so connections can move in the middle of a packet.
+    /// The receiving process has our [`super::POSITION_LAYOUT`], so connections can move in the
+    /// middle of a packet.
     pub supports_positions: bool,
 }
 
@@ -277,7 +278,8 @@ impl ConnectionRegistry {
         }
     }
 
-    /// The same for the clients that do not read, among the few connections that have been slow for longest.
+    /// Calls `visitor` for the clients that do not read, among the few connections that have been
+    /// slow for longest.
     pub fn scan_stalled(&self, clock: &WorkerClock, mut visitor: impl FnMut(&ConnectionView<'_>)) {
         let table = self.table.lock();
         let slow = table.slow.keys().take(SLOWEST_MAX);
@@ -519,7 +521,8 @@ impl ConnectionRegistry {
                 let at = active_at.saturating_add(check.timeout);
                 idle.watch(check.key, check.timeout, at);
             } else if !connection.order_close(CloseReason::IdleTimeout) {
-                // It is closing already by another order, and may be waiting for time to pass.
+                // The connection is closing already by another order, and may be waiting for time
+                // to pass.
                 connection.schedule();
                 idle.watch(check.key, check.timeout, now + 1);
             }

@@ -83,7 +83,7 @@ impl<P> Session<P> {
         if state.framed.broker {
             broker.set_framing(Framing::of_broker()?.resume(position.broker.clone()));
         }
-        // Otherwise it is unknown where a packet begins.
+        // Packet rules can only go on if the other process has said where a packet begins.
         let is_followed = state.is_between_packets || position.packets.is_some();
         let mut packets = is_followed.then(|| PacketLimiter::of(&guard)).flatten();
         if let (Some(packets), Some(position)) = (&mut packets, &position.packets) {
@@ -105,7 +105,7 @@ impl<P> Session<P> {
         Ok((key, session))
     }
 
-    /// `None` when the connection has ended.
+    /// The connection's shared state. `None` when the connection has ended.
     pub(super) const fn connection(&self) -> Option<&Arc<Connection>> {
         match &self.stage {
             Stage::SetUp(_, connection) => Some(connection),
@@ -114,7 +114,7 @@ impl<P> Session<P> {
         }
     }
 
-    /// Whether it forwards messages, so that a poll costs microseconds.
+    /// Whether the connection forwards messages, so that a poll costs microseconds.
     pub(super) const fn is_joined(&self) -> bool {
         matches!(self.stage, Stage::Forward(_))
     }
@@ -127,7 +127,7 @@ impl<P> Session<P> {
         }
     }
 
-    /// Ends it with an internal error.
+    /// Ends the connection with an internal error.
     pub(super) fn fail(&mut self) {
         if let Stage::Forward(relay) = &mut self.stage {
             relay.fail();
@@ -141,7 +141,8 @@ impl<P> Session<P> {
     {
         if let Stage::SetUp(set_up, connection) = &mut self.stage {
             if connection.order().is_some() {
-                // In any state of the set-up; its guard knows the order.
+                // An order ends the set-up in any state. Dropping its future logs the order as the
+                // close reason.
                 self.stage = Stage::Over;
                 return Poll::Ready(());
             }
@@ -163,7 +164,8 @@ impl<P> Session<P> {
     }
 }
 
-/// `None`: the connection ended before there was anything to forward.
+/// Reads the preface, finds a broker, and returns what forwards between the two. `None`: the
+/// connection ended before there was anything to forward.
 async fn set_up<P: Admission>(
     mut guard: ConnectionGuard,
     socket: TcpStream,
@@ -251,7 +253,8 @@ async fn join_any_pool(
 
 #[cfg(test)]
 impl<P> Session<P> {
-    /// No known input causes a panic, so the test of one brings its own set-up.
+    /// A session with the given set-up, so that a test can make it panic. No known input causes a
+    /// panic.
     pub(super) fn with_set_up(set_up: SetUp<P>, connection: Arc<Connection>) -> Self {
         Self { stage: Stage::SetUp(set_up, connection), admitted: None }
     }

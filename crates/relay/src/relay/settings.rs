@@ -14,7 +14,7 @@ use tidegate_wire::websocket::UpgradeRules;
 pub enum AccessLog {
     /// Every connection when it ends.
     All,
-    /// The same, and when it is joined to a broker.
+    /// Every connection when it ends, and also when it is joined to a broker.
     Joins,
     /// Connections that ended with an error.
     Errors,

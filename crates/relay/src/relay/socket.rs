@@ -157,7 +157,7 @@ impl Socket {
         self.poll_write_with(data, SendFlags::empty())
     }
 
-    /// The same if more follows at once.
+    /// One write that more data follows at once (`MSG_MORE`), so that both can share a segment.
     pub(crate) fn poll_write_corked(&self, data: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_with(data, SendFlags::MORE)
     }

@@ -35,7 +35,7 @@ pub const WILL_PROPAGATION: Duration = super::forward::goodbye::WILL_PROPAGATION
 pub struct SocketlessListener {
     /// The connections of the process's worker.
     pub registry: Arc<ConnectionRegistry>,
-    /// That worker's clock.
+    /// The clock of the worker that has the registry.
     pub clock: WorkerClock,
     /// The listener and the pool.
     pub origin: Arc<ConnectionOrigin>,
@@ -100,12 +100,12 @@ impl SocketlessListener {
 }
 
 impl SocketlessConnection {
-    /// Its index in the registry.
+    /// The connection's index in the registry.
     pub fn key(&self) -> u32 {
         self.connection.waker.key
     }
 
-    /// The reason for which it is to be closed, if that was ordered.
+    /// The reason for which the connection is to be closed, if that was ordered.
     pub fn order(&self) -> Option<CloseReason> {
         self.connection.clear_scheduled();
         self.connection.order()
@@ -118,7 +118,7 @@ impl SocketlessConnection {
         }
     }
 
-    /// Whether an upgrade may move it.
+    /// Whether an upgrade may move the connection.
     pub fn may_move(&self) -> bool {
         self.connection.request_migration() && self.connection.should_migrate()
     }

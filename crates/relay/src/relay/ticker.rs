@@ -14,7 +14,7 @@ const SLEEP_FRACTION: u32 = 4;
 /// The longest sleep while a check is pending: five seconds, which is half of the default `keep_alive_slack`.
 const SLEEP_TICKS_MAX: u32 = 20;
 
-/// The same without any check: a day.
+/// The longest sleep while no check is pending: a day.
 const SLEEP_TICKS_WITHOUT_CHECK: u32 = 345_600;
 
 /// The tick of a check if there is none.

@@ -134,7 +134,8 @@ impl Member {
         self.pools.values().any(|held| held.record.facts.counts.get(endpoint) > Some(0))
     }
 
-    /// The access control of its listeners. `None`: its release reports none, or it has no listeners yet.
+    /// The access control of the member's listeners. `None`: its release reports none, or it has no
+    /// listeners yet.
     pub fn access_control(&self) -> Option<AccessDigest> {
         self.pools.values().find_map(|held| held.record.access_control())
     }

@@ -94,7 +94,7 @@ impl<D: Dialer> Attempt<'_, D> {
         Ok(Answered { link, answer, at: answered_at, latency })
     }
 
-    /// Does all that comes before the CONNECT.
+    /// Opens the connection to the broker, with its handshakes: all that comes before the CONNECT.
     async fn open(&self, limits: &mut SearchLimits<D::Link>) -> Result<D::Link, ConnectFailure> {
         let dialer = self.searcher.dialer;
         let mut link = dialer.reach(self.endpoint, &mut limits.deadline).await?;
@@ -145,7 +145,8 @@ impl<D: Dialer> Attempt<'_, D> {
                     return Some(answer);
                 }
                 sent_disconnect = self.searcher.given_up(), if open.state == RequestState::Sent => {
-                    // Behind a plain proxy, no second broker would know the will.
+                    // The client has left, so pass its close on. At any broker but the first,
+                    // cancel its will: behind a plain proxy, no second broker would know it.
                     open.close_sending(sent_disconnect || !self.is_first);
                 }
                 () = &mut wait => return None,
@@ -182,7 +183,8 @@ impl<D: Dialer> Attempt<'_, D> {
         };
         loop {
             dialer.sleep_until(answer_by).await;
-            // With no other broker to try, the client spends its attempts on waiting here.
+            // Wait on only if no other broker can be tried. Each further wait costs the client one
+            // of its attempts.
             let has_other = !limits.attempts.was_refused() && self.has_alternative(limits);
             if has_other || Instant::now() >= limits.deadline || !self.searcher.is_connected() {
                 return;
@@ -207,7 +209,8 @@ impl<D: Dialer> Attempt<'_, D> {
     }
 }
 
-/// A timeout counts against the broker only if the client's deadline has left it half of its time.
+/// Classifies a timeout. It counts against the broker only if the client's deadline has left the
+/// broker at least half of `timeout`. Otherwise it is a local failure.
 pub(super) fn timed_out(kind: ConnectFailure, timeout: Duration, since: Instant) -> ConnectFailure {
     if since.elapsed() * 2 >= timeout { kind } else { ConnectFailure::Local }
 }

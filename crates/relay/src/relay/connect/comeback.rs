@@ -15,7 +15,8 @@ use tidegate_tier::wills::{Comeback, ComebackStage};
 use tidegate_wire::mqtt::connack_code::is_denial;
 use tokio::time::Instant;
 
-/// For `why` and the access log.
+/// The cause that `tidegate why` and the access log show if a client's will was cancelled, and it
+/// then got no broker.
 const WILL_IS_GONE: &str = "its held will was cancelled for this connect, and is not published";
 
 /// What the holds knew about a client. `None`: its CONNECT was not reported.
@@ -39,7 +40,8 @@ impl ComebackState {
         if keys.topic.is_none() {
             return Duration::ZERO;
         }
-        // Boxed, because few connections get here and all have room for this future.
+        // Boxed, because few connections get here, and every connection would otherwise reserve
+        // room for this future.
         Box::pin(async move {
             let begun = Instant::now();
             let comeback = Comeback { keys, stage: ComebackStage::Connecting };

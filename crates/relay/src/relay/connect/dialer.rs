@@ -48,7 +48,7 @@ pub trait BrokerLink {
     /// Closes the sending side.
     fn close_sending(&mut self);
 
-    /// The client no longer reads it.
+    /// Stops reading the connection, because its client has left it.
     fn leave(&mut self);
 
     /// Keeps the connection open, even after this is dropped, until the broker answers. `has_client_ended`: its close is an answer, too.
@@ -70,20 +70,20 @@ pub enum BrokerVerdict {
 /// The keep-alive after a broker's answer.
 #[derive(Clone, Copy, Debug)]
 pub enum KeepAlive {
-    /// The broker's if its CONNACK has one, else the client's.
+    /// The keep-alive from the broker's CONNACK. `None`: it has none, so the client's applies.
     Server(Option<u16>),
-    /// There was no CONNACK.
+    /// The keep-alive is unknown, because there was no CONNACK.
     Unknown,
 }
 
 /// An answer that ends the search.
 #[derive(Debug)]
 pub struct BrokerAnswer {
-    /// Its meaning.
+    /// What the broker has decided about the client.
     pub verdict: BrokerVerdict,
-    /// Its bytes, for the client.
+    /// The bytes of the answer, for the client.
     pub reply: Vec<u8>,
-    /// Its keep-alive.
+    /// The keep-alive that the answer sets.
     pub keep_alive: KeepAlive,
 }
 
@@ -122,8 +122,8 @@ impl From<ConnectFailure> for AttemptFailure {
 /// How a client has closed before its CONNACK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientEnd {
-    /// It has gone for certain.
+    /// The client has gone for certain.
     Reset,
-    /// It has closed its sending side, perhaps after further packets.
+    /// The client has closed its sending side, perhaps after further packets.
     Closed(Option<EarlyPacket>),
 }

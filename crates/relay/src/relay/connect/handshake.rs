@@ -16,7 +16,7 @@ pub(crate) enum HandshakeError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     Socket(#[from] io::Error),
-    /// The other side did not answer in time.
+    /// The peer did not answer in time.
     #[error("no answer inside the handshake")]
     Silent,
     #[error("closed inside the handshake")]

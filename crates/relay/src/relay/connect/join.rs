@@ -77,7 +77,7 @@ pub(crate) async fn join(
     let mut search = BrokerSearch::new(&searcher);
     let outcome = search.run(read_until_end(stream, leftover, guard, connect_info)).await;
     if outcome.is_err() && connect_info.is_none() && context.fallback.is_some() {
-        // For a broker of the other pool.
+        // Keep the client's early bytes for a broker of the fallback pool.
         leftover.extend_from_slice(&early);
     }
     let found = outcome.map_err(|refusal| conclude(refusal, &search, &dialer))?;

@@ -27,7 +27,7 @@ pub(crate) struct PendingClient {
     pub(crate) proxy_tlvs: Box<[u8]>,
     /// Set after the TLS handshake.
     pub(crate) tls: Option<TlsFacts>,
-    /// The subject of its certificate, if `mqtt.rewrite` needs it.
+    /// The subject of the client's certificate, if `mqtt.rewrite` needs it.
     pub(crate) subject: Option<Box<SubjectFields>>,
     pub(crate) upgrade: Option<Box<Upgrade>>,
     /// Set after the CONNECT; never on a `tcp` listener.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// How long a refused client has to read the reply and close.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How much it may still send before its socket is closed anyway.
+/// How much a refused client may still send before its socket is closed anyway.
 const DISCARDED_BYTES_MAX: usize = 256 * 1024;
 
 /// Sends the reply, which may be empty, and `close_notify` with TLS, and waits for the client to close. Closing a socket with unread input

@@ -23,7 +23,8 @@ pub(crate) fn by_rules(
     context.map_or(Ok(false), |context| switch_pool(context, client, guard))
 }
 
-/// Without a rule, a server name may select the pool.
+/// Selects the pool by the client's server name, where no rule has selected one. Returns whether a
+/// route matches.
 pub(crate) fn by_server_name(
     name: &str,
     client: &mut PendingClient,
@@ -49,7 +50,8 @@ pub(crate) const fn may_fall_back(reason: CloseReason) -> bool {
     matches!(reason, CloseReason::NoEndpoint | CloseReason::ConnectFailed | CloseReason::Overloaded)
 }
 
-/// Returns `true`, like the functions above.
+/// Moves the client to the pool of `context`. Always returns `true`, which its callers pass on to
+/// say that the pool has changed.
 pub(crate) fn switch_pool(
     context: Arc<ListenerContext>,
     client: &mut PendingClient,

@@ -29,12 +29,14 @@ struct Refusals {
     /// The last answer, which the client gets if no broker accepts it. Empty for a close.
     reply: Vec<u8>,
     code: Option<u8>,
-    /// The first came from a half-open broker. The retry then needs no budget, or an ejection
-    /// could not go on while many clients are refused.
+    /// The first refusal came from a half-open broker. The retry then needs no budget: while many
+    /// clients are refused and the budget is spent, the trial could never fail and eject the broker
+    /// again.
     is_of_trial: bool,
     /// How many brokers have read the CONNECT, and closed without a reply.
     closes: u16,
-    /// The last of those has refused only this client, as far as the pool can tell.
+    /// The last broker that closed without a reply has refused only this client, as far as the pool
+    /// can tell.
     is_of_client: bool,
 }
 
@@ -88,7 +90,8 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                 .await;
         };
         let mut outcome = tokio::select! {
-            // The answer first: a client that has sent CONNECT and DISCONNECT at once is served.
+            // Poll the broker's answer first, so that a client that has sent CONNECT and DISCONNECT
+            // at once is served.
             biased;
             outcome = self.serve(request.as_ref()) => outcome,
             () = searcher.client_gone(client_end) => Err(CloseReason::ClientGone.into()),
@@ -147,8 +150,9 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             self.limits.deadline += searcher.started.elapsed();
         }
         loop {
-            // Before the pick, because the held connection may have the last place at a broker.
-            // But a client that finds no broker keeps its will.
+            // End the hold before the pick, because the held connection may have the last place at
+            // a broker. Do so only if a broker is open, so that a client that finds none keeps its
+            // will.
             if searcher.wills.is_any() && searcher.pool.has_open_endpoint() {
                 searcher.release_will().await;
             }
@@ -221,7 +225,8 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         pool.pick_until(&request, self.limits.deadline, |at| dialer.sleep_until(at)).await
     }
 
-    /// Every broker has failed this client once, so none of them is to blame.
+    /// Begins another round over the brokers. Every broker has failed this client once, so none of
+    /// them is to blame.
     fn next_round(&mut self) {
         self.suspects.clear();
         self.limits.next_round();

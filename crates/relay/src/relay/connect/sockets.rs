@@ -38,7 +38,7 @@ const REJECTION_TIME_MAX: Duration = Duration::from_millis(100);
 /// A connection to a broker, until that has answered.
 pub(crate) struct SocketLink {
     pub(crate) stream: Stream,
-    /// Its source port, if addresses are leased.
+    /// The connection's source port, if addresses are leased.
     pub(crate) lease: Option<Lease>,
     /// What the broker has sent so far.
     received: Vec<u8>,
@@ -72,7 +72,8 @@ impl BrokerLink for SocketLink {
     fn late_answer(&mut self, has_client_ended: bool) -> LateAnswer {
         let socket = self.stream.socket().duplicate();
         Box::pin(async move {
-            // Without a descriptor, the next clients have to find out.
+            // Without a descriptor the late answer cannot be watched, so the next clients show
+            // whether the broker answers.
             let Ok(stream) = socket.and_then(|socket| TcpStream::from_std(socket.into())) else {
                 return false;
             };

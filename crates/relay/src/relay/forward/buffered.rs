@@ -67,7 +67,8 @@ impl BufferBudget {
         self.held() < self.max() / 16
     }
 
-    /// In one step, so that other threads never see the sum of both.
+    /// Replaces one connection's buffered bytes in the total. It is one atomic step, so that other
+    /// threads never see the sum of the old and the new amount.
     fn change(&self, before: u32, after: u32) {
         let difference = (after as usize).wrapping_sub(before as usize);
         self.held.fetch_add(difference, Relaxed);

@@ -98,7 +98,7 @@ impl Direction {
         }
     }
 
-    /// `None`: its packets are not followed.
+    /// The position within the packets of this direction. `None`: they are not followed.
     pub(crate) fn position(&self) -> Option<Framer> {
         Some(self.position).filter(|position| !position.is_lost())
     }
@@ -134,7 +134,7 @@ impl Direction {
         planned
     }
 
-    /// How a planned close sees it.
+    /// This direction as a planned close sees it.
     pub(crate) fn flow(&self) -> Flow {
         let state = match self.state {
             State::Open => FlowState::Open,
@@ -388,7 +388,8 @@ impl Direction {
 
     /// The size of the next read. Packet limits, the gate and the limit of unsent WebSocket frames rely on the usual size.
     fn read_bytes(&mut self, path: RelayPath, sink: &Stream, env: &mut ForwardEnv<'_>) -> usize {
-        // Both may have changed since the room was reported.
+        // Check these before every read: a gate or small buffers may have come since the sink
+        // reported its room.
         if env.gate.is_some() || self.buffers.are_small() {
             return ReadBuffers::READ_BYTES;
         }

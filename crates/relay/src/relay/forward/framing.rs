@@ -95,7 +95,7 @@ impl Framing {
         }
     }
 
-    /// Whether it has violated the protocol.
+    /// Whether the peer has violated the protocol.
     pub(crate) const fn is_broken(&self) -> bool {
         matches!(self.frames.peer_state(), PeerCloseState::Failed(_))
     }
@@ -113,7 +113,8 @@ impl Framing {
         Some(payload.with_header(&header))
     }
 
-    /// The same for bytes without room for a header in front.
+    /// Like [`Self::wrap`], for bytes without room for a header in front. The result is empty after
+    /// a close frame.
     pub(crate) fn wrap_copy(&mut self, data: &[u8]) -> Vec<u8> {
         let mut buffer = [&[0; HEADER_BYTES_MAX], data].concat();
         let payload = Payload::starting_at(&mut buffer, HEADER_BYTES_MAX);

@@ -9,7 +9,8 @@ use tidegate_wire::mqtt::Framer;
 /// A larger packet is forwarded as it comes, and the close waits for its end. Once the gate is final, it is not forwarded at all.
 const WITHHELD_BYTES_MAX: usize = 64 * 1024;
 
-/// See the module.
+/// Forwards only whole packets while a connection whose will is held comes to its end. A broker
+/// that has got a part of a packet could be sent neither a PINGREQ nor a DISCONNECT.
 #[derive(Debug)]
 pub(crate) struct PacketGate {
     /// The position in what was read from the source.

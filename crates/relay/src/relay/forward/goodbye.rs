@@ -40,7 +40,8 @@ const STEP_TIME: Duration = Duration::from_secs(1);
 pub(crate) const WILL_PROPAGATION: Duration = Duration::from_millis(250);
 
 impl Boundaries {
-    /// After the CONNECT and before the CONNACK.
+    /// The positions in both streams when forwarding begins: after the CONNECT and before the
+    /// CONNACK.
     pub(crate) fn of(details: &Details) -> Self {
         let is_followed = details.is_mqtt_5() || details.session_and_will.will_delay_s().is_some();
         let begin = is_followed.then(Framer::begin);
@@ -63,12 +64,12 @@ pub(super) struct Leaving {
 #[derive(Debug)]
 struct PlannedHold {
     ticket: HoldTicket,
-    /// `goodbye.hold`
+    /// How long the connection is held: the setting `goodbye.hold`.
     span: Duration,
-    /// The client's last packet has to reach the broker by then.
+    /// The tick by which the client's last packet has to reach the broker.
     complete_by: u32,
     to_broker: PacketGate,
-    /// From the moment at which the client may be notified.
+    /// Lets only whole packets through to the client. `None` until the client may be notified.
     to_client: Option<PacketGate>,
 }
 
@@ -90,12 +91,14 @@ impl Leaving {
 }
 
 impl Details {
-    /// A member of a share group is neither held nor waited for: it would get messages that another member could have had.
+    /// Records a subscription of the client. A member of a share group is neither held nor waited
+    /// for: it would get messages that another member could have had.
     pub(crate) fn subscribe(&mut self, subscription: Subscription) {
         self.set_subscribed();
         if subscription == Subscription::MayBeShared {
             self.is_sharing = true;
-            // The record of a client without a will may still end the hold of one.
+            // Drop the record of a will, so that it is not held. The record of a client without a
+            // will stays, because it may still end the hold of an earlier connection.
             self.will.take_if(|record| record.topic.is_some());
         }
     }
@@ -115,7 +118,8 @@ impl Details {
         self.level.is_some_and(|level| level & 0x7f == 5)
     }
 
-    /// `None`: its will is not to be held, or it has none.
+    /// Describes the client for the table of holds. `None`: its will is not to be held, or it has
+    /// none.
     fn to_hold(
         &self,
         settings: &wills::Settings,
@@ -233,7 +237,7 @@ impl Relay {
         if self.is_mqtt() {
             self.release_slot();
         }
-        // From then on, it is polled in every tick.
+        // After `first_check`, the connection is polled in every tick.
         self.guard.close_after(first_check);
     }
 
@@ -370,13 +374,15 @@ impl Relay {
         {
             return self.guard.connection.hold(ticket, connection, span);
         }
-        // Before the ticket lets the client's next CONNECT go on.
+        // Close the broker's connection and free its slot before the ticket is dropped, which lets
+        // the client's next CONNECT go on. The will must come before that CONNECT.
         let _best_effort = self.broker.poll_shutdown();
         self.slot = None;
         ticket.outcome = (!self.disconnect_sent()).then_some(HoldOutcome::Published);
     }
 
-    /// `position`: in what was read from the broker. `None`: the connection cannot be held after all.
+    /// Takes the broker's connection out of the relay, to hold it. `position`: where the bytes read
+    /// from the broker end within its packets. `None`: the connection cannot be held after all.
     fn detach_broker(
         &mut self,
         position: Option<Framer>,

@@ -84,7 +84,7 @@ impl IdleWatch {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct IdleTimeouts {
-    /// Idle time after which it is closed.
+    /// Idle time after which the connection is closed.
     pub(crate) patience: Option<Duration>,
     /// Idle time after which TCP keepalive probes both sides. It is closed if one does not answer.
     pub(crate) ask_after: Option<Duration>,

@@ -22,7 +22,8 @@ const SAMPLE_BYTES: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct KernelBuffers {
-    /// `None`: it has had no use for its [`BufferSizing`]. The worker keeps those, so that idle connections need not.
+    /// The bound in force. `None`: this direction has not used its [`BufferSizing`] yet. The worker
+    /// keeps those, so that idle connections need not.
     bound: Option<BufferBound>,
 }
 
@@ -68,7 +69,8 @@ impl KernelBuffers {
         };
         let mut sizing = sizing(source, guard);
         if self.bound.is_none() {
-            // It may be that of an earlier connection.
+            // Reset the entry at its first use, because an earlier connection with this key may
+            // have left it.
             *sizing = BufferSizing::default();
         }
         if sizing.record(read).is_some() {
@@ -80,7 +82,8 @@ impl KernelBuffers {
         }
     }
 
-    /// Before a move to another process, which would not know that they are small.
+    /// Gives small buffers their usual size again. Call it before a move to another process, which
+    /// would not know that they are small.
     pub(super) fn restore(&mut self, source: &Stream, sink: &Stream, guard: &ConnectionGuard) {
         if self.are_small() {
             let mut sizing = sizing(source, guard);

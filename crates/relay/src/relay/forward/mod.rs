@@ -1,8 +1,10 @@
 //! Forwards bytes in both directions, in one task, until the connection ends.
 //!
-//! It ends in order when both sides have closed, at once after a DISCONNECT, because then no answer is expected, or by a failure. If one
-//! side fails, the other one still gets everything that was received before, and time to read it: closing a socket with unread input makes
-//! the kernel send a reset, which can overtake the last bytes. The same applies when tidegate ends the connection, as in a drain.
+//! A connection ends in order when both sides have closed, at once after a DISCONNECT, because then
+//! no answer is expected, or by a failure. If one side fails, the other one still gets everything
+//! that was received before, and time to read it: closing a socket with unread input makes the
+//! kernel send a reset, which can overtake the last bytes. The same applies when tidegate ends the
+//! connection, as in a drain.
 
 pub(super) mod buffered;
 mod bulk;
@@ -62,7 +64,8 @@ const LINGER_SLOW: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct JoinedStreams {
     pub(super) client: Stream,
-    /// What came right after the CONNECT has been sent or is buffered in it.
+    /// The connection to the broker. What the client sent right after its CONNECT has been
+    /// forwarded, or is buffered in this stream.
     pub(super) broker: Stream,
     pub(super) slot: Slot,
     pub(super) idle: IdleTimeouts,
@@ -134,7 +137,7 @@ impl Relay {
         &self.guard.connection
     }
 
-    /// Ends it with an internal error.
+    /// Ends the connection with an internal error.
     pub(super) fn fail(&mut self) {
         self.guard.end_with(panicked());
     }
@@ -147,7 +150,7 @@ impl Relay {
             return Poll::Ready(());
         }
         let Poll::Ready(end) = self.poll_end(admitted) else {
-            // The poll may have sent what kept the connection here.
+            // Try again, because the poll may have sent the buffered bytes that prevented the move.
             let has_migrated = self.guard.connection.has_requests() && self.try_migrate(admitted);
             return if has_migrated { Poll::Ready(()) } else { Poll::Pending };
         };
@@ -203,7 +206,8 @@ impl Relay {
         let Some(slot) = self.slot.take() else {
             return false;
         };
-        // The other process would not know that the socket is probing.
+        // Stop the probes of the broker's host, because the other process would not know of them
+        // and never end them.
         connection.host.stop(broker, self.usual_keep_alive(), self.probe_starter());
         self.up.buffers.restore(&self.client, &self.broker, &self.guard);
         self.down.buffers.restore(&self.broker, &self.client, &self.guard);
@@ -290,7 +294,7 @@ impl Relay {
                     let is_reset = error.kind() == io::ErrorKind::ConnectionReset;
                     self.record_failure(path.source_failed(), error);
                     if path == RelayPath::ToBroker && self.client.is_broken() {
-                        // It was sent the reason, and has a moment to read it.
+                        // The client was sent the reason, and has a moment to read it.
                         self.phase.linger();
                         self.guard.close_after(LINGER);
                     } else if path == RelayPath::ToBroker
@@ -323,7 +327,7 @@ impl Relay {
         self.down.cut_off();
         self.phase.linger();
         self.guard.close_after(LINGER);
-        // Both sides still have to be informed.
+        // Poll again, to pass the end on to both sides.
         self.guard.connection.schedule();
     }
 

@@ -14,7 +14,8 @@ use tidegate_wire::mqtt::inspection::{
 };
 use tokio::time::Instant;
 
-/// The packet limits of one connection, see the module.
+/// Enforces the operator's packet limits on one client. Every read is checked before it is
+/// forwarded.
 #[derive(Debug)]
 pub(crate) struct PacketLimiter {
     limits: Arc<PacketLimits>,

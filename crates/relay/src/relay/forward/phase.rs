@@ -7,7 +7,7 @@ use tidegate_runtime::close_reason::CloseReason;
 /// A relay only goes down this list, and may skip a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Both sides may send.
+    /// Client and broker may both send.
     Open,
     /// The end has begun in order, for this reason: one side has closed, or a planned close has begun.
     Closing(CloseReason),

@@ -36,9 +36,9 @@ struct PipeCache {
 enum PipeRefusal {
     #[default]
     Never,
-    /// It has none left; try again later.
+    /// The system had no pipe left at this time; try again later.
     Since(Instant),
-    /// It does not support splicing.
+    /// The system does not support splicing.
     Permanent,
 }
 

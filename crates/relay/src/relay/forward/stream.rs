@@ -35,7 +35,7 @@ pub(crate) enum ReadOutcome<'s> {
     Data(Payload<'s>),
     /// No application bytes, but for example a ticket or half a record.
     Nothing,
-    /// The other side has closed its sending direction.
+    /// The peer has closed its sending direction.
     End,
 }
 
@@ -104,7 +104,7 @@ impl Stream {
         &self.socket
     }
 
-    /// Whether it can move to another process: it has no TLS, and its WebSocket is open.
+    /// Whether the stream can move to another process: it has no TLS, and its WebSocket is open.
     pub(crate) fn can_move(&self) -> bool {
         self.tls().is_none() && self.framing().is_none_or(Framing::is_open)
     }
@@ -253,7 +253,7 @@ impl Stream {
         }
     }
 
-    /// The same for bytes without room for a header in front.
+    /// Like [`Self::poll_send`], for bytes without room for a header in front.
     pub(crate) fn poll_send_copy(&mut self, data: &[u8], sealed: &mut Vec<u8>) -> io::Result<()> {
         match self.transport.framing() {
             None => self.poll_send_wrapped(data, sealed),
@@ -421,7 +421,7 @@ impl Stream {
         self.framing().is_some_and(Framing::is_broken)
     }
 
-    /// Whether it was sent a close frame, after which nothing more may be sent.
+    /// Whether the peer was sent a close frame, after which nothing more may be sent.
     pub(crate) fn sent_close_frame(&self) -> bool {
         self.framing().is_some_and(Framing::sent_close)
     }
@@ -435,7 +435,8 @@ impl Stream {
         self.tls().map_or(0, TlsState::incomplete)
     }
 
-    /// Whether its protocol has a closing message of its own: `close_notify` or a close frame.
+    /// Whether the stream's protocol has a closing message of its own: `close_notify` or a close
+    /// frame.
     pub(crate) const fn has_close_message(&self) -> bool {
         self.transport.0.is_some()
     }

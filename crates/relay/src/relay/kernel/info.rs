@@ -170,11 +170,11 @@ pub(crate) fn is_retransmitting(socket: impl AsFd) -> bool {
 
 /// What the kernel knows of a connection whose other side has closed; `None` of one that is open.
 pub(crate) struct PeerClose {
-    /// It did so with a reset.
+    /// The peer has closed with a reset.
     pub(crate) is_reset: bool,
     /// How long ago the last bytes were sent from here. If there were none, since the connection was opened.
     pub(crate) since_sent: Duration,
-    /// How long ago its last segment came: its FIN.
+    /// How long ago the peer's last segment came: its FIN.
     pub(crate) since_received: Duration,
 }
 

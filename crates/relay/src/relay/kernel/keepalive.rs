@@ -52,8 +52,9 @@ impl TcpKeepalive {
         Self { idle: idle.min(IDLE_MAX), interval, probes: PROBES, user_timeout }
     }
 
-    /// The same for a peer that may answer nothing for `silence`. The probes begin as early and are at most `idle` apart, because they also
-    /// keep NAT and balancers on the way from forgetting the connection.
+    /// This keepalive, adapted to a peer that may answer nothing for `silence`. The probes begin as
+    /// early and are at most `idle` apart, because they also keep NAT and balancers on the way from
+    /// forgetting the connection.
     ///
     /// The user timeout is used only to extend the kernel's own limit. A shorter one would close a slow reader whose window stays closed,
     /// even while it answers the kernel and sends pings.

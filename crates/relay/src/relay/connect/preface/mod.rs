@@ -28,7 +28,8 @@ pub(crate) async fn read(
     let settings = &context.settings;
     let mut begun = accepted;
     if settings.is_balancer(client.peer.ip()) {
-        // Boxed like the next ones, because most connections do not need them.
+        // Boxed, like the later stages, because most connections do not need them and would still
+        // pay for their size.
         let reading = Box::pin(proxy::read(client, guard, admitted));
         let by = accepted + settings.preface_timeout;
         let read = connection.waker.timeout_at(by, reading).await;
@@ -42,7 +43,8 @@ pub(crate) async fn read(
         let reading = Box::pin(hello::read(client, guard, accepted));
         let received = waker.timeout_at(by, reading).await;
         let received = received.unwrap_or_else(|_elapsed| Err(handshake_timed_out()))?;
-        // These need not wait for a turn.
+        // A hello that this listener cannot serve is passed through to the legacy pool. That costs
+        // no signature, so it does not queue for a handshake.
         if context.legacy.is_some()
             && let Some(hello) = received.hello.as_ref().filter(|hello| !store.can_serve(hello))
         {
@@ -50,7 +52,8 @@ pub(crate) async fn read(
         }
         let queued_at = Instant::now();
         Box::pin(tls::wait_for_turn(client, guard, received.hello.as_ref())).await?;
-        // Memory was asked at the accept, but since then the clients before this one may have filled it.
+        // Check the memory again. It was checked at the accept, but the clients ahead of this one
+        // in the queue may have filled it since.
         if !admitted.admits_to_memory() {
             return Err(CloseReason::MemoryLimit.into());
         }
@@ -83,8 +86,8 @@ pub(crate) async fn read(
     } else if context.routes.is_none() {
         route::by_rules(client, guard)?;
     }
-    // A handshake is verified with the lists of its beginning, and a client can draw it out.
-    // Until here it had no client id, so `kick` would miss it.
+    // Check the revocation lists again. A handshake is verified with the lists of its beginning,
+    // and a client can draw it out. Until here it had no client id, so `kick` would miss it.
     if let Some(store) = &context.tls
         && client.stream.tls().is_some_and(|tls| store.revokes(tls))
     {
