@@ -424,5 +424,8 @@ fn first_to_expire<'a>(
 }
 
 #[cfg(test)]
+#[path = "ca_life_tests.rs"]
+mod ca_life_tests;
+#[cfg(test)]
 #[path = "store_tests.rs"]
 mod tests;

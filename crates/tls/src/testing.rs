@@ -11,10 +11,11 @@ use base64::engine::general_purpose::STANDARD;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams,
     CertifiedKey, CrlDistributionPoint, CrlIssuingDistributionPoint, CrlScope, DnType, DnValue,
-    IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SigningKey as _,
+    IsCa, Issuer, KeyIdMethod, KeyPair, RevocationReason, RevokedCertParams, SigningKey as _,
 };
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::SingleCertAndKey;
 use rustls::{
     ClientConfig, ClientConnection, Error, HandshakeKind, RootCertStore, ServerConfig,
@@ -85,6 +86,10 @@ pub(super) struct CrlOptions {
     /// Another key identifier than that of its CA.
     pub(super) key_id: Option<KeyIdMethod>,
     pub(super) scope: Option<CrlScope>,
+    /// The CRL number.
+    pub(super) number: u64,
+    /// The serial number of an entry with the reason `removeFromCRL`.
+    pub(super) released: Option<u64>,
 }
 
 impl Ca {
@@ -134,10 +139,12 @@ impl Ca {
     /// Written on the first day of the year.
     pub(super) fn list_with(&self, year: i32, serials: &[u64], options: &CrlOptions) -> String {
         let this_update = rcgen::date_time_ymd(year, 1, 1);
-        let revoked = serials.iter().map(|serial| RevokedCertParams {
-            serial_number: (*serial).into(),
+        let released = options.released.map(|one| (one, Some(RevocationReason::RemoveFromCrl)));
+        let entries = serials.iter().map(|serial| (*serial, None)).chain(released);
+        let revoked = entries.map(|(serial, reason_code)| RevokedCertParams {
+            serial_number: serial.into(),
             revocation_time: this_update,
-            reason_code: None,
+            reason_code,
             invalidity_date: None,
         });
         let point = |uri: &str| CrlIssuingDistributionPoint {
@@ -147,12 +154,34 @@ impl Ca {
         let params = CertificateRevocationListParams {
             this_update,
             next_update: rcgen::date_time_ymd(2049, 1, 1),
-            crl_number: 1.into(),
+            crl_number: options.number.into(),
             issuing_distribution_point: options.uri.map(point),
             revoked_certs: revoked.collect(),
             key_identifier_method: options.key_id.clone().unwrap_or_else(|| self.key_id.clone()),
         };
         params.signed_by(&self.issuer).unwrap().pem().unwrap()
+    }
+
+    /// A client certificate that names a distribution point.
+    pub(super) fn client(&self, serial: u64) -> CertificateDer<'static> {
+        let mut params = params("device");
+        params.serial_number = Some(serial.into());
+        params.crl_distribution_points =
+            vec![CrlDistributionPoint { uris: vec!["http://old.example/a.crl".into()] }];
+        let key = KeyPair::generate().unwrap();
+        let certificate = params.signed_by(&key, &self.issuer).unwrap();
+        certificate.der().clone()
+    }
+
+    /// Followed by the certificate of this CA, as clients of an intermediate send it.
+    pub(super) fn chain(&self, serial: u64) -> [CertificateDer<'static>; 2] {
+        [self.client(serial), self.certificate.der().clone()]
+    }
+
+    /// A list without an authority key identifier, as OpenSSL writes them.
+    pub(super) fn list_without_key_id(&self, year: i32, serials: &[u64]) -> String {
+        let list = der_of(&self.list_with(year, serials, &CrlOptions::default()));
+        pem("X509 CRL", &without_extensions(&list, self.issuer.key()))
     }
 
     /// A client with its own certificate, for servers with a [`pair`].
@@ -166,6 +195,10 @@ impl Ca {
         let certificate = params(common_name).signed_by(&key, &self.issuer).unwrap();
         client_with(vec![certificate.der().clone()], &key, version, provider)
     }
+}
+
+pub(super) fn der_of(list: &str) -> Vec<u8> {
+    CertificateRevocationListDer::from_pem_slice(list.as_bytes()).unwrap().to_vec()
 }
 
 /// A client for servers with a [`pair`]. It does not check its own certificates.

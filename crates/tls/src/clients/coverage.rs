@@ -116,8 +116,8 @@ pub(super) fn report_cas_without_list(
 
 #[cfg(test)]
 mod tests {
-    use crate::clients::tests::{Fixture, der_of};
-    use crate::testing::{Ca, CrlOptions, pem};
+    use crate::clients::tests::Fixture;
+    use crate::testing::{Ca, CrlOptions, der_of, pem};
 
     fn root_and_issuing() -> (Ca, Ca) {
         let root = Ca::new("root");

@@ -2,43 +2,10 @@
 
 use super::*;
 use crate::files::facts::key_id_of;
-use crate::testing::{
-    Ca, CrlOptions, IN_2027, MemoryFolder, params, pem, with_client_ca, without_extensions,
-};
-use rcgen::{
-    BasicConstraints, CrlDistributionPoint, CrlScope, DnValue, IsCa, KeyIdMethod, KeyPair,
-};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
+use crate::testing::{Ca, CrlOptions, IN_2027, MemoryFolder, der_of, params, pem, with_client_ca};
+use rcgen::{BasicConstraints, CrlScope, DnValue, IsCa, KeyIdMethod};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use std::time::{Duration, UNIX_EPOCH};
-
-impl Ca {
-    /// A client certificate that names a distribution point.
-    pub(super) fn client(&self, serial: u64) -> CertificateDer<'static> {
-        let mut params = params("device");
-        params.serial_number = Some(serial.into());
-        params.crl_distribution_points =
-            vec![CrlDistributionPoint { uris: vec!["http://old.example/a.crl".into()] }];
-        let key = KeyPair::generate().unwrap();
-        let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        certificate.der().clone()
-    }
-
-    /// Followed by the certificate of this CA, as clients of an intermediate send it.
-    pub(super) fn chain(&self, serial: u64) -> [CertificateDer<'static>; 2] {
-        [self.client(serial), self.certificate.der().clone()]
-    }
-
-    /// A list without an authority key identifier, as OpenSSL writes them.
-    pub(super) fn list_without_key_id(&self, year: i32, serials: &[u64]) -> String {
-        let list = der_of(&self.list_with(year, serials, &CrlOptions::default()));
-        pem("X509 CRL", &without_extensions(&list, self.issuer.key()))
-    }
-}
-
-pub(super) fn der_of(list: &str) -> Vec<u8> {
-    CertificateRevocationListDer::from_pem_slice(list.as_bytes()).unwrap().to_vec()
-}
 
 /// A listener that requests client certificates.
 pub(super) struct Fixture {
