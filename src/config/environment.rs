@@ -66,6 +66,10 @@ fn reads_without_others(file: &Metadata) -> bool {
         || (in_group && file.mode() & 0o040 != 0)
 }
 
+/// The revocation lists of this process. Checks of the configuration, reloads and the watch on files
+/// share nothing else. A file is always read, and only its parsing is saved, so tests stay hermetic.
+pub(crate) static PARSED_CRLS: tls::ParsedCrls = tls::ParsedCrls::new();
+
 /// Access to certificate files through an environment.
 pub fn files(env: &dyn Environment) -> tls::TlsFiles<'_> {
     let read_long = |path: &Path| env.read_long(path);
@@ -73,6 +77,7 @@ pub fn files(env: &dyn Environment) -> tls::TlsFiles<'_> {
     let systems_cas = systems_cas.filter(|path| !path.is_empty());
     tls::TlsFiles::new(|path| env.read(path), read_long, |folder| env.list(folder))
         .with_systems_cas(systems_cas.map(PathBuf::from))
+        .with_parsed_crls(&PARSED_CRLS)
 }
 
 /// The content of a configuration file, unless it is larger than one may be.

@@ -24,8 +24,8 @@ mod value;
 mod variables;
 
 pub use difference::{changed_queries, differences};
-pub(crate) use environment::within_limit;
 pub use environment::{Environment, System, files};
+pub(crate) use environment::{PARSED_CRLS, within_limit};
 pub use error::{ConfigError, ConfigErrors};
 pub use key::{Declaration, KeyDefault, ValueForm};
 pub(crate) use resolve::capacity::reserved;

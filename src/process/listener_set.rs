@@ -5,7 +5,7 @@
 
 use super::handover::{InheritedSockets, OutgoingSockets, SocketRole};
 use super::systemd::fd_store::FdStore;
-use crate::config::{Config, Environment as _, System, files};
+use crate::config::{Config, Environment as _, PARSED_CRLS, System, files};
 use crate::running::contexts::ContextDependencies;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
 use crate::running::pool_set::PoolSet;
@@ -347,6 +347,7 @@ impl ListenerSet {
             settings.any(|settings| settings.name == *listener && settings.has_rule(rule, pool))
         });
         self.active.replace(active);
+        PARSED_CRLS.forget_unused();
     }
 
     pub(crate) const fn banned(&self) -> &Arc<BannedAddresses> {

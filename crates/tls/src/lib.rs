@@ -48,6 +48,7 @@ pub use certificates::CertificateError;
 pub use describe::{LEGACY_ADVICE, describe};
 pub use files::TlsFiles;
 pub use files::cert_dir::keys_in_folder;
+pub use files::crl_file::ParsedCrls;
 pub use files::report::{TlsFinding, TlsReport};
 #[cfg(feature = "fuzzing")]
 pub use fuzzing::client_verifier;

@@ -119,18 +119,20 @@ impl FileOwner {
         }
     }
 
-    /// Spares a command the wait for files that only seem changed, as they do after a start or a
-    /// reload. Blocks.
-    pub(super) fn skip_if_loaded(&self, state: &mut FileState) {
+    /// Skips files that only seem changed, as they do after a start or a reload. That takes the parsing
+    /// of an address list, so it is only done for one if a command `is_waiting`. Blocks.
+    pub(super) fn skip_if_loaded(&self, state: &mut FileState, is_waiting: bool) {
         match self {
-            Self::Listener(store, _) => {
+            Self::Listener(store, _) | Self::RemovedListener(store, _) => {
                 state.skip_if(store.files(), || store.has_loaded(&files(&System)));
             }
-            Self::List(access_list, which, path) => state.skip_if(vec![path.clone()], || {
-                let read = read_list(path, |path| System.read_long(path));
-                read.is_ok_and(|addresses| addresses == *access_list.lists().get(*which))
-            }),
-            Self::RemovedListener(..) | Self::Pool(_) | Self::Token(..) => {}
+            Self::List(access_list, which, path) if is_waiting => {
+                state.skip_if(vec![path.clone()], || {
+                    let read = read_list(path, |path| System.read_long(path));
+                    read.is_ok_and(|addresses| addresses == *access_list.lists().get(*which))
+                })
+            }
+            Self::List(..) | Self::Pool(_) | Self::Token(..) => {}
         }
     }
 

@@ -242,9 +242,7 @@ impl FileWatch {
                 state.retry_after(if is_awaited { COMMAND_RETRY_PAUSE } else { RETRY_PAUSE });
                 let checked = owner.clone();
                 let task = self.checks.spawn_blocking(move || {
-                    if is_awaited {
-                        checked.skip_if_loaded(&mut state);
-                    }
+                    checked.skip_if_loaded(&mut state, is_awaited);
                     checked.check(&whose, state)
                 });
                 watched.running = Some(RunningCheck { task: task.id(), since, owner, hangs: None });

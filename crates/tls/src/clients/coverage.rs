@@ -55,7 +55,7 @@ impl ListCoverage {
         }
         // A stranger's list that came with a wrong file may leave with it.
         let lists = read.lists().iter().filter(|list| {
-            lost.is_empty() || list.signer.get().is_some() || expected.contains(&Arc::as_ptr(list))
+            lost.is_empty() || list.signer().is_some() || expected.contains(&Arc::as_ptr(list))
         });
         Self { expected: lists.cloned().collect(), has_lost_list: !lost.is_empty() }
     }
@@ -82,7 +82,7 @@ fn may_have_clients(
     read: &Revocation,
 ) -> bool {
     let stays = |former: &CertificateFacts| cas.iter().any(|ca| ca.public_key == former.public_key);
-    match former_cas.iter().find(|ca| list.signer.get() == Some(&ca.public_key)) {
+    match former_cas.iter().find(|ca| list.signer() == Some(&ca.public_key)) {
         Some(root) if root.issuer == root.subject => stays(root),
         Some(listed) => {
             let mut issuers = cas.iter().filter(|ca| ca.subject == listed.issuer).peekable();

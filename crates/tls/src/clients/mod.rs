@@ -142,7 +142,7 @@ fn digest(
     }
     for list in revocation.lists() {
         let issuer = xxh3_64(&list.issuer.canonical);
-        parts.extend(list.serials.iter().map(|serial| xxh3_64_with_seed(serial, issuer)));
+        parts.extend(list.serials().map(|serial| xxh3_64_with_seed(serial, issuer)));
     }
     let rules = [
         u8::from(settings.auth == ClientAuth::Optional),
@@ -202,7 +202,6 @@ fn revocation(
 pub(super) mod authorities;
 mod coverage;
 pub(super) mod crl;
-pub(super) mod list_signer;
 mod name_constraints;
 pub(super) mod path;
 #[cfg(test)]

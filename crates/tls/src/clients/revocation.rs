@@ -6,7 +6,7 @@
 use super::crl;
 use super::crl::{Crl, CrlContext, Issuer};
 use crate::files::report::{FileReport, TlsReport};
-use crate::files::{TlsFiles, validity};
+use crate::files::{TlsFiles, crl_file, validity};
 use crate::settings::CrlExpired;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::UnixTime;
@@ -40,8 +40,10 @@ impl Revocation {
                 _ => format!("crl[{index}]"),
             };
             let mut file = FileReport { key, path, report };
-            if let Some(lists) = crl::read(context, files, &mut file) {
-                for (line, list) in lists {
+            let lists = crl_file::read(files, &mut file);
+            if let Some(lists) = lists.and_then(|all| crl::with_signers(&all, context, &mut file)) {
+                for list in lists {
+                    let line = list.line;
                     all.add(list.into(), Some(line), &mut file);
                 }
                 continue;
@@ -87,10 +89,10 @@ impl Revocation {
 
     /// Keeps a former list in force.
     pub(crate) fn keep(&mut self, former: &Arc<Crl>) {
-        if former.signer.get().is_some() {
+        if former.signer().is_some() {
             // A successor with a damaged signature would refuse all clients of the CA.
             let key_id = former.key_id.as_deref();
-            self.0.retain(|list| list.signer.get().is_some() || !list.names_signer(key_id));
+            self.0.retain(|list| list.signer().is_some() || !list.names_signer(key_id));
         }
         self.0.push(Arc::clone(former));
         self.0.sort_by_key(|list| list.issued_at);
@@ -102,7 +104,7 @@ impl Revocation {
     }
 
     pub(crate) fn signed_by(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Crl>> {
-        let is_by = move |list: &&Arc<Crl>| list.signer.get() == Some(key);
+        let is_by = move |list: &&Arc<Crl>| list.signer() == Some(key);
         self.0.iter().filter(is_by)
     }
 
@@ -176,7 +178,7 @@ impl Revocation {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.0.iter().map(|list| list.serials.len()).sum()
+        self.0.iter().map(|list| list.serials().len()).sum()
     }
 
     /// When the first list expires, in seconds since the epoch.
@@ -192,17 +194,17 @@ impl Revocation {
     /// The revoked certificates in a fixed order. A list that was issued again with the same content yields the same parts.
     pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
         let mut lists: Vec<_> = self.0.iter().collect();
-        lists.sort_by_key(|list| {
-            let issuer = &list.issuer.written;
-            (issuer, &list.key_id, &list.distribution_point, &list.serials)
+        lists.sort_by(|a, b| {
+            let [left, right] =
+                [a, b].map(|list| (&list.issuer.written, &list.key_id, &list.distribution_point));
+            left.cmp(&right).then_with(|| a.serials().cmp(b.serials()))
         });
         lists.into_iter().flat_map(|list| {
             let key_id = list.key_id.as_deref().unwrap_or_default();
-            let serials = list.serials.iter().map(|serial| &**serial);
             let issuer = &*list.issuer.written;
             // Earlier releases accept the clients that such a list revokes, so their tickets are not valid here.
             let reencoded = list.is_reencoded.then_some(&b"respelt"[..]);
-            [issuer, key_id].into_iter().chain(reencoded).chain(serials)
+            [issuer, key_id].into_iter().chain(reencoded).chain(list.serials())
         })
     }
 }

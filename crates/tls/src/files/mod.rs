@@ -1,6 +1,8 @@
 //! Reads the files of a listener: from a disk with a limit on their size, or from a table in tests.
 
 pub(super) mod cert_dir;
+pub(super) mod crl_content;
+pub(super) mod crl_file;
 pub(super) mod facts;
 pub(super) mod key_kind;
 pub(super) mod pair;
@@ -9,8 +11,10 @@ pub(super) mod pem_file;
 #[cfg(test)]
 pub(super) mod pem_tests;
 pub(super) mod report;
+mod signature_checks;
 pub(super) mod validity;
 
+use crl_file::ParsedCrls;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
@@ -23,6 +27,7 @@ pub struct TlsFiles<'a> {
     read_long: Box<ReadFn<'a>>,
     list: Box<ListFn<'a>>,
     systems_cas: Option<PathBuf>,
+    parsed_crls: Option<&'a ParsedCrls>,
     digests: RefCell<FileDigests>,
 }
 
@@ -44,6 +49,7 @@ impl<'a> TlsFiles<'a> {
             read_long: Box::new(read_long),
             list: Box::new(list),
             systems_cas: None,
+            parsed_crls: None,
             digests: RefCell::default(),
         }
     }
@@ -52,6 +58,13 @@ impl<'a> TlsFiles<'a> {
     #[must_use]
     pub fn with_systems_cas(mut self, path: Option<PathBuf>) -> Self {
         self.systems_cas = path;
+        self
+    }
+
+    /// Takes unchanged revocation lists from `parsed`, and puts new ones there.
+    #[must_use]
+    pub const fn with_parsed_crls(mut self, parsed: &'a ParsedCrls) -> Self {
+        self.parsed_crls = Some(parsed);
         self
     }
 
@@ -73,6 +86,11 @@ impl<'a> TlsFiles<'a> {
         let digest = content.as_deref().ok().map(xxh3_64);
         self.digests.borrow_mut().insert(path.to_owned(), digest);
         content
+    }
+
+    /// The digest of a file as it was last read.
+    fn digest_of(&self, path: &Path) -> Option<u64> {
+        *self.digests.borrow().get(path)?
     }
 
     /// The paths in a folder, sorted.

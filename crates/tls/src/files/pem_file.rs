@@ -71,19 +71,36 @@ impl PemFile {
         expected: &ExpectedContent,
         file: &mut FileReport<'_>,
     ) -> Option<Self> {
+        Self::parse(&Self::content(files, expected, file)?, expected, file)
+    }
+
+    /// The bytes of a file. `None`: it cannot be read, which has been reported.
+    pub(super) fn content(
+        files: &TlsFiles<'_>,
+        expected: &ExpectedContent,
+        file: &mut FileReport<'_>,
+    ) -> Option<Vec<u8>> {
         let content =
             if expected.is_long { files.read_long(file.path) } else { files.read(file.path) };
-        let content = match content {
-            Ok(content) => content,
-            Err(error) => return file.mistake(None, format_args!("cannot read it: {error}")),
-        };
-        let text = pem::read(&content);
+        match content {
+            Ok(content) => Some(content),
+            Err(error) => file.mistake(None, format_args!("cannot read it: {error}")),
+        }
+    }
+
+    /// Splits the bytes of a file. `None`: they are not valid PEM, which has been reported.
+    pub(super) fn parse(
+        content: &[u8],
+        expected: &ExpectedContent,
+        file: &mut FileReport<'_>,
+    ) -> Option<Self> {
+        let text = pem::read(content);
         for warning in &text.warnings {
             file.warning(Some(warning.line), warning.kind);
         }
         let has_boundaries = content.windows(5).any(|bytes| bytes == b"-----");
         if !has_boundaries || (text.sections.is_empty() && text.faults.is_empty()) {
-            let advice = NonPemFormat::of(&content).advice(expected, file.path);
+            let advice = NonPemFormat::of(content).advice(expected, file.path);
             return file.mistake(None, advice);
         }
         for fault in &text.faults {

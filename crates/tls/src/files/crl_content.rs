@@ -1,0 +1,212 @@
+//! What a list of revoked certificates says (RFC 5280 §5), whichever listener uses it.
+//!
+//! The entries are parsed one at a time and stay in the list's own bytes. A tree of all of them
+//! would take fifteen times the size of the file.
+
+use super::signature_checks::SignatureChecks;
+use crate::der::{self, SEQUENCE, contents};
+use crate::distinguished_name::X509Name;
+use std::ops::Range;
+use x509_parser::asn1_rs::{Any, Class, FromDer as _, Tag};
+use x509_parser::error::X509Error;
+use x509_parser::extensions::{ParsedExtension, X509Extension};
+use x509_parser::nom::{self, Offset as _};
+use x509_parser::oid_registry::{
+    OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER, OID_X509_EXT_CRL_NUMBER,
+    OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_ISSUER_DISTRIBUTION_POINT,
+};
+use x509_parser::revocation_list::{CertificateRevocationList, RevokedCertificate};
+
+#[derive(Debug)]
+pub(crate) struct CrlContent {
+    pub(crate) der: Vec<u8>,
+    pub(crate) signature_checks: SignatureChecks,
+    pub(crate) issuer: X509Name,
+    /// The issuer as messages name it.
+    pub(crate) issuer_name: String,
+    /// The authority key identifier (§5.2.1).
+    pub(crate) key_id: Option<Vec<u8>>,
+    /// The extension that limits the list to some of the certificates (§5.2.5).
+    pub(crate) distribution_point: Option<Vec<u8>>,
+    /// When the list was issued, in seconds since the epoch.
+    pub(crate) issued_at: i64,
+    /// When the list expires.
+    pub(crate) expires_at: Option<i64>,
+    /// Where `der` has the serial numbers of the revoked certificates, sorted by those numbers.
+    serials: Vec<Range<usize>>,
+}
+
+/// Why bytes are not the complete list of a CA.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CrlFault {
+    #[error("no list of revoked certificates: {0}")]
+    Malformed(#[from] nom::Err<X509Error>),
+    #[error("only what has changed since another list (a delta CRL); name the complete list")]
+    Delta,
+    #[error(
+        "a list for several CAs (an indirect CRL), which is not supported; name that of each CA"
+    )]
+    Indirect,
+    #[error("a list of attribute certificates, which clients do not use")]
+    OfAttributes,
+    #[error("it has a critical extension that is not supported ({0})")]
+    CriticalExtension(String),
+    #[error("certificates in it have critical extensions that are not supported")]
+    CriticalEntry,
+}
+
+impl CrlContent {
+    pub(crate) fn parse(der: Vec<u8>) -> Result<Self, CrlFault> {
+        let (frame, entries) = split_off_entries(&der).unwrap_or_else(|| (der.clone(), &[]));
+        let (_, list) = x509_parser::parse_x509_crl(&frame)?;
+        if list.iter_revoked_certificates().next().is_some() {
+            // Entries that were not split off would be missed.
+            return Err(nom::Err::Error(X509Error::InvalidCertificate).into());
+        }
+        check_extensions(&list)?;
+        let extension = |id| list.extensions().iter().find(|one| one.oid == id);
+        let key_id = extension(OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER).and_then(key_id);
+        let distribution_point = extension(OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
+        Ok(Self {
+            signature_checks: SignatureChecks::default(),
+            issuer: X509Name::new(contents(list.issuer().as_raw())),
+            issuer_name: list.issuer().to_string().escape_debug().to_string(),
+            key_id,
+            distribution_point: distribution_point.map(|extension| extension.value.to_vec()),
+            issued_at: list.last_update().timestamp(),
+            expires_at: list.next_update().map(|time| time.timestamp()),
+            serials: revoked_serials(&der, entries)?,
+            der,
+        })
+    }
+
+    /// Whether the list revokes this serial number.
+    pub(crate) fn has(&self, serial: &[u8]) -> bool {
+        let serial = without_zeros(serial);
+        self.serials.binary_search_by(|at| self.der[at.clone()].cmp(serial)).is_ok()
+    }
+
+    /// The serial numbers of the revoked certificates, sorted.
+    pub(crate) fn serials(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.serials.iter().map(|at| &self.der[at.clone()])
+    }
+}
+
+/// The list without its entries, and the entries. `None`: it has none, or is malformed.
+fn split_off_entries(list: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let (signed, signature) = der::first(der::tagged(SEQUENCE, list)?)?;
+    let fields = der::tagged(SEQUENCE, signed)?;
+    let mut rest = fields;
+    let values = std::iter::from_fn(|| {
+        let (value, behind) = der::first(rest)?;
+        rest = behind;
+        Some(value)
+    });
+    // The algorithm and the issuer come first.
+    let entries = values.filter(|value| value.first() == Some(&SEQUENCE)).nth(2)?;
+    let mut inside = Vec::new();
+    der::write(SEQUENCE, &[&fields[..fields.offset(entries)], rest].concat(), &mut inside);
+    inside.extend_from_slice(signature);
+    let mut frame = Vec::new();
+    der::write(SEQUENCE, &inside, &mut frame);
+    Some((frame, contents(entries)))
+}
+
+/// `entries` is a part of `list`.
+fn revoked_serials(list: &[u8], mut entries: &[u8]) -> Result<Vec<Range<usize>>, CrlFault> {
+    let mut serials = Vec::new();
+    while !entries.is_empty() {
+        let (rest, entry) = RevokedCertificate::from_der(entries)?;
+        entries = rest;
+        if entry.extensions().iter().any(|extension| extension.critical) {
+            return Err(CrlFault::CriticalEntry);
+        }
+        let serial = without_zeros(entry.raw_serial());
+        let start = list.offset(serial);
+        serials.push(start..start + serial.len());
+    }
+    serials.sort_unstable_by_key(|at| &list[at.clone()]);
+    serials.shrink_to_fit();
+    Ok(serials)
+}
+
+/// A number without the leading zeros that some CAs write.
+fn without_zeros(number: &[u8]) -> &[u8] {
+    let zeros = number.iter().take_while(|byte| **byte == 0).count();
+    &number[zeros..]
+}
+
+fn key_id(extension: &X509Extension<'_>) -> Option<Vec<u8>> {
+    match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0.to_vec()),
+        _ => None,
+    }
+}
+
+fn check_extensions(list: &CertificateRevocationList<'_>) -> Result<(), CrlFault> {
+    const INDIRECT: Tag = Tag(4);
+    const OF_ATTRIBUTES: Tag = Tag(5);
+    let known = [
+        OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER,
+        OID_X509_EXT_CRL_NUMBER,
+        OID_X509_EXT_ISSUER_DISTRIBUTION_POINT,
+    ];
+    for extension in list.extensions() {
+        let is_distribution_point = extension.oid == OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
+        if extension.oid == OID_X509_EXT_DELTA_CRL_INDICATOR {
+            return Err(CrlFault::Delta);
+        } else if is_distribution_point && has_flag(extension.value, INDIRECT) {
+            return Err(CrlFault::Indirect);
+        } else if is_distribution_point && has_flag(extension.value, OF_ATTRIBUTES) {
+            return Err(CrlFault::OfAttributes);
+        } else if extension.critical && !known.contains(&extension.oid) {
+            return Err(CrlFault::CriticalExtension(extension.oid.to_string()));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a flag of an `IssuingDistributionPoint` is set.
+fn has_flag(distribution_point: &[u8], flag: Tag) -> bool {
+    let mut rest = contents(distribution_point);
+    while let Ok((behind, field)) = Any::from_der(rest) {
+        if field.class() == Class::ContextSpecific && field.tag() == flag {
+            return field.data != [0];
+        }
+        rest = behind;
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Ca, der_of};
+    use proptest::prelude::*;
+
+    proptest! {
+        /// The library's parser of whole lists is the reference, also for damaged ones.
+        #[test]
+        fn entries_are_read_as_by_a_parser_of_the_whole_list(
+            serials in prop::collection::vec(any::<u64>(), 0..4),
+            damage in prop::option::of(any::<(prop::sample::Index, u8)>()),
+        ) {
+            let mut der = der_of(&Ca::new("devices").list(&serials));
+            if let Some((at, byte)) = damage {
+                *at.get_mut(&mut der) = byte;
+            }
+            let content = CrlContent::parse(der.clone());
+            let whole = x509_parser::parse_x509_crl(&der);
+            prop_assert!(damage.is_some() || content.is_ok());
+            if let Ok(content) = content {
+                let (_, whole) = whole.unwrap();
+                let entries = whole.iter_revoked_certificates();
+                let mut expected: Vec<_> =
+                    entries.map(|entry| without_zeros(entry.raw_serial())).collect();
+                expected.sort_unstable();
+                prop_assert!(expected.iter().all(|serial| content.has(serial)));
+                prop_assert_eq!(content.serials().collect::<Vec<_>>(), expected);
+            }
+        }
+    }
+}
