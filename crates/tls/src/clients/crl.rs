@@ -11,11 +11,12 @@ use crate::files::report::FileReport;
 use crate::files::validity;
 use crate::settings::{ClientSettings, CrlExpired};
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::SubjectPublicKeyInfoDer;
+use rustls::pki_types::{SubjectPublicKeyInfoDer, TrustAnchor};
+use std::cell::OnceCell;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
-use webpki::{Cert, Error};
+use webpki::{Cert, Error, spki_for_anchor};
 
 #[derive(Debug)]
 pub(crate) struct Crl {
@@ -23,8 +24,9 @@ pub(crate) struct Crl {
     pub(crate) path: PathBuf,
     /// The line where the list begins.
     pub(crate) line: usize,
-    /// The key that signed the list belongs to a CA of another name. The list then applies to everything that this key has signed.
-    pub(crate) is_misnamed: bool,
+    /// The signer is in `client_ca` under the list's issuer name. Otherwise the name may be
+    /// misspelt, so the list applies to everything that its key has signed.
+    pub(crate) is_bound_to_name: bool,
     /// The list encodes the issuer's name in other bytes than the CA's certificate.
     pub(crate) is_reencoded: bool,
     signer: OnceLock<Vec<u8>>,
@@ -43,13 +45,32 @@ pub(crate) struct CrlContext<'a> {
     /// The CAs for all server names of the listener.
     pub(crate) authorities: Vec<&'a CertificateFacts>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
+    /// In seconds since the epoch.
+    pub(crate) now: i64,
 }
 
 /// The issuer of a client certificate, or of an intermediate that a client has sent.
 pub(crate) struct Issuer<'a> {
     pub(crate) key: SubjectPublicKeyInfoDer<'static>,
     /// The intermediate. `None`: a CA of `client_ca`.
-    pub(crate) intermediate: Option<&'a Cert<'a>>,
+    intermediate: Option<&'a Cert<'a>>,
+    key_id: OnceCell<Option<Vec<u8>>>,
+}
+
+impl<'a> Issuer<'a> {
+    pub(crate) fn sent(intermediate: &'a Cert<'a>) -> Self {
+        let key = intermediate.subject_public_key_info();
+        Self { key, intermediate: Some(intermediate), key_id: OnceCell::new() }
+    }
+
+    pub(crate) fn listed(anchor: &TrustAnchor<'_>) -> Self {
+        Self { key: spki_for_anchor(anchor), intermediate: None, key_id: OnceCell::new() }
+    }
+
+    /// The key identifier of an intermediate. Most handshakes do not need it, and save its parsing.
+    fn sent_key_id(&self) -> Option<&[u8]> {
+        self.key_id.get_or_init(|| key_id_of(&self.intermediate?.der())).as_deref()
+    }
 }
 
 impl Crl {
@@ -73,29 +94,27 @@ impl Crl {
         issuer: &Issuer<'_>,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<bool, Error> {
-        let is_known = self.signer().is_some();
-        if is_known && self.signer() != Some(&issuer.key) {
-            return Ok(false);
+        if let Some(signer) = self.signer() {
+            return Ok(signer == &*issuer.key && self.covers_name(name));
         }
-        // One key may have two names, each with its own serial numbers.
-        if !self.is_misnamed && !self.issuer.is(name) {
-            return Ok(false);
-        }
-        if is_known {
-            return Ok(true);
-        }
-        if self.is_signed_by(&issuer.key, algorithms) {
+        let is_named = self.issuer.is(name);
+        // The CAs of `client_ca` were tried when the list was read.
+        let is_candidate =
+            is_named || (issuer.intermediate.is_some() && self.may_be_by(issuer.sent_key_id()));
+        if is_candidate && self.is_signed_by(&issuer.key, algorithms) {
             return Ok(true);
         }
         // Another handshake may have found the signer in the meantime.
-        if self.signer().is_some() || self.key_id.is_none() {
-            return Ok(false);
-        }
-        let sent = issuer.intermediate.and_then(|sent| key_id_of(&sent.der()));
-        if self.key_id == sent {
+        if is_named && self.signer().is_none() && self.names_signer(issuer.sent_key_id()) {
             return Err(Error::InvalidCrlSignatureForPublicKey);
         }
         Ok(false)
+    }
+
+    /// Whether the list may apply to certificates with this issuer name. One key may have two
+    /// names, each with its own serial numbers.
+    pub(crate) fn covers_name(&self, name: &[u8]) -> bool {
+        !self.is_bound_to_name || self.issuer.is(name)
     }
 
     /// Whether this key is the signer, which is then known.
@@ -109,10 +128,17 @@ impl Crl {
     pub(crate) fn is_by_ca_of(&self, other: &Self, algorithms: &WebPkiSupportedAlgorithms) -> bool {
         match (self.signer(), other.signer()) {
             (Some(key), Some(other_key)) => key == other_key,
-            _ if self.issuer.canonical != other.issuer.canonical => false,
+            _ if self.issuer.canonical != other.issuer.canonical
+                && !self.may_be_by(other.key_id.as_deref()) =>
+            {
+                false
+            }
             (Some(key), None) => other.is_signed_by(key, algorithms),
             (None, Some(key)) => self.is_signed_by(key, algorithms),
-            (None, None) => self.may_be_by(other.key_id.as_deref()),
+            (None, None) if self.issuer.canonical == other.issuer.canonical => {
+                self.may_be_by(other.key_id.as_deref())
+            }
+            (None, None) => self.names_signer(other.key_id.as_deref()),
         }
     }
 
@@ -162,12 +188,12 @@ fn with_signer(
         content: Arc::clone(content),
         path: file.path.to_owned(),
         line,
-        is_misnamed: false,
+        is_bound_to_name: false,
         is_reencoded: false,
         signer: OnceLock::new(),
     };
     if let Some(signer) = signer(&list, context, file)? {
-        list.is_misnamed = signer.subject != list.issuer.canonical;
+        list.is_bound_to_name = signer.subject == list.issuer.canonical;
         let anchor = webpki::anchor_from_trusted_cert(&signer.der);
         list.is_reencoded = anchor.is_ok_and(|ca| *ca.subject != *list.issuer.written);
         list.signer = signer.public_key.clone().into();
@@ -216,8 +242,7 @@ fn signer<'a>(
         format!("a list of {name}, which is not in client_ca")
     };
     let message = format_args!(
-        "{which}: it only applies to certificates from an intermediate with that name, and is verified when a client sends that \
-         intermediate"
+        "{which}: it only applies to what its own key has signed, and is verified when a client sends that CA as an intermediate"
     );
     file.warning(Some(line), message);
     Some(None)

@@ -10,6 +10,7 @@ use coverage::ListCoverage;
 use crl::CrlContext;
 use recheck::RevocationRecheck;
 use revocation::Revocation;
+use rustls::pki_types::UnixTime;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -188,6 +189,7 @@ fn revocation(
         settings: clients,
         authorities: known.flat_map(|authorities| authorities.iter()).collect(),
         algorithms: policy.provider.signature_verification_algorithms,
+        now: report.now.unwrap_or_else(|| revocation::seconds(UnixTime::now())),
     };
     let last_good = former.and_then(FormerVerification::last_good);
     let last_good = last_good.map(|last_good| &last_good.revocation);

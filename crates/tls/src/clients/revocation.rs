@@ -12,10 +12,15 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::UnixTime;
 use std::path::Path;
 use std::sync::Arc;
-use webpki::{Cert, Error, VerifiedPath, spki_for_anchor};
+use webpki::{Cert, Error, VerifiedPath};
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Revocation(Vec<Arc<Crl>>);
+pub(crate) struct Revocation {
+    /// Sorted by their dates.
+    lists: Vec<Arc<Crl>>,
+    /// When the lists were read, in seconds since the epoch.
+    read_at: i64,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RevocationRules {
@@ -32,7 +37,7 @@ impl Revocation {
         report: &mut TlsReport,
     ) -> Option<Self> {
         let paths = &context.settings.crl;
-        let mut all = Self::default();
+        let mut all = Self { lists: Vec::new(), read_at: context.now };
         let mut is_good = true;
         for (index, path) in paths.iter().enumerate() {
             let key = match paths.len() {
@@ -55,24 +60,24 @@ impl Revocation {
             }
         }
         // The later of two lists counts, even if only a handshake shows that both are by one CA.
-        all.0.sort_by_key(|list| list.issued_at);
+        all.lists.sort_by_key(|list| list.issued_at);
         is_good.then_some(all)
     }
 
     fn of_file(&self, path: &Path) -> Vec<Arc<Crl>> {
-        let lists = self.0.iter();
+        let lists = self.lists.iter();
         lists.filter(|list| list.path == path).cloned().collect()
     }
 
     /// The newest list of a CA, or of a part of its certificates, counts: a list that is appended to a file replaces the older one.
     fn add(&mut self, list: Arc<Crl>, line: Option<usize>, file: &mut FileReport<'_>) {
-        let mut others = self.0.iter_mut();
+        let mut others = self.lists.iter_mut();
         let Some(other) = others.find(|other| other.has_same_scope(&list)) else {
-            self.0.push(list);
+            self.lists.push(list);
             return;
         };
         let (date, other_date) = (validity::date(list.issued_at), validity::date(other.issued_at));
-        let is_newer = list.issued_at >= other.issued_at;
+        let is_newer = list.compare_age(other, self.read_at).is_ge();
         let consequence = if is_newer { "takes the place of" } else { "is left out for" };
         let message = format_args!(
             "this list of {date} {consequence} another one by the same CA, of {other_date}"
@@ -84,7 +89,7 @@ impl Revocation {
     }
 
     pub(crate) fn lists(&self) -> &[Arc<Crl>] {
-        &self.0
+        &self.lists
     }
 
     /// Keeps a former list in force.
@@ -92,10 +97,10 @@ impl Revocation {
         if former.signer().is_some() {
             // A successor with a damaged signature would refuse all clients of the CA.
             let key_id = former.key_id.as_deref();
-            self.0.retain(|list| list.signer().is_some() || !list.names_signer(key_id));
+            self.lists.retain(|list| list.signer().is_some() || !list.names_signer(key_id));
         }
-        self.0.push(Arc::clone(former));
-        self.0.sort_by_key(|list| list.issued_at);
+        self.lists.push(Arc::clone(former));
+        self.lists.sort_by_key(|list| list.issued_at);
     }
 
     /// Whether the CA with this key has revoked this serial number.
@@ -105,14 +110,14 @@ impl Revocation {
 
     pub(crate) fn signed_by(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Crl>> {
         let is_by = move |list: &&Arc<Crl>| list.signer() == Some(key);
-        self.0.iter().filter(is_by)
+        self.lists.iter().filter(is_by)
     }
 
     /// Only the lists that have not expired.
     pub(crate) fn valid_at(&self, now: UnixTime) -> Self {
         let valid =
-            self.0.iter().filter(|list| list.expires_at.is_none_or(|at| seconds(now) <= at));
-        Self(valid.cloned().collect())
+            self.lists.iter().filter(|list| list.expires_at.is_none_or(|at| seconds(now) <= at));
+        Self { lists: valid.cloned().collect(), read_at: self.read_at }
     }
 
     /// Checks the client's certificate and each of its intermediates.
@@ -124,13 +129,10 @@ impl Revocation {
     ) -> Result<(), Error> {
         let mut certificate = &**path.end_entity();
         for issuer in path.intermediate_certificates() {
-            let by =
-                || Issuer { key: issuer.subject_public_key_info(), intermediate: Some(issuer) };
-            self.check(certificate, by, rules, now)?;
+            self.check(certificate, || Issuer::sent(issuer), rules, now)?;
             certificate = issuer;
         }
-        let by = || Issuer { key: spki_for_anchor(path.anchor()), intermediate: None };
-        self.check(certificate, by, rules, now)
+        self.check(certificate, || Issuer::listed(path.anchor()), rules, now)
     }
 
     fn check<'a>(
@@ -140,13 +142,13 @@ impl Revocation {
         rules: &RevocationRules,
         now: UnixTime,
     ) -> Result<(), Error> {
-        if self.0.is_empty() {
+        if self.lists.is_empty() {
             return Ok(());
         }
         let (name, issuer) = (certificate.issuer(), issuer());
         // A CA without a list has revoked nothing.
         let mut lists = Vec::new();
-        for list in self.0.iter().rev() {
+        for list in &self.lists {
             if list.applies_to(name, &issuer, &rules.algorithms)? {
                 lists.push(list);
             }
@@ -156,13 +158,10 @@ impl Revocation {
             lists.retain(|list| list.issuer.is(name));
         }
         let mut expired_at = None;
-        let mut parts = Vec::new();
-        for list in lists {
-            let part = (&list.issuer.canonical, &list.distribution_point);
-            if parts.contains(&part) {
-                continue;
-            }
-            parts.push(part);
+        let is_same_part = |a: &Crl, b: &Crl| {
+            a.issuer.canonical == b.issuer.canonical && a.distribution_point == b.distribution_point
+        };
+        for list in self.newest(lists, is_same_part) {
             if list.has(certificate.serial()) {
                 return Err(Error::CertRevoked);
             }
@@ -178,22 +177,35 @@ impl Revocation {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.0.iter().map(|list| list.serials().len()).sum()
+        self.lists.iter().map(|list| list.serials().len()).sum()
     }
 
     /// When the first list expires, in seconds since the epoch.
     pub(crate) fn good_until(&self) -> Option<i64> {
-        let lists = self.0.iter().enumerate();
-        let current = lists.filter(|(at, list)| {
-            let mut later = self.0.iter().skip(at + 1);
-            !later.any(|later| later.has_same_scope(list))
-        });
-        current.filter_map(|(_, list)| list.expires_at).min()
+        let current = self.newest(&self.lists, Crl::has_same_scope);
+        current.iter().filter_map(|list| list.expires_at).min()
+    }
+
+    /// The newest of those `lists` that `is_same_part` takes for versions of each other.
+    fn newest<'a>(
+        &self,
+        lists: impl IntoIterator<Item = &'a Arc<Crl>>,
+        is_same_part: impl Fn(&Crl, &Crl) -> bool,
+    ) -> Vec<&'a Crl> {
+        let mut newest: Vec<&Crl> = Vec::new();
+        for list in lists {
+            match newest.iter_mut().find(|other| is_same_part(other, list)) {
+                Some(other) if list.compare_age(other, self.read_at).is_ge() => *other = list,
+                Some(_) => {}
+                None => newest.push(list),
+            }
+        }
+        newest
     }
 
     /// The revoked certificates in a fixed order. A list that was issued again with the same content yields the same parts.
     pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
-        let mut lists: Vec<_> = self.0.iter().collect();
+        let mut lists: Vec<_> = self.lists.iter().collect();
         lists.sort_by(|a, b| {
             let [left, right] =
                 [a, b].map(|list| (&list.issuer.written, &list.key_id, &list.distribution_point));
@@ -211,4 +223,61 @@ impl Revocation {
 
 pub(super) fn seconds(now: UnixTime) -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::clients::tests::Fixture;
+    use crate::testing::{Ca, CrlOptions};
+
+    /// The fixture's time is in 2027.
+    #[test]
+    fn the_crl_number_only_decides_between_equal_or_future_dates() {
+        let root = Ca::new("root");
+        let issuing = Ca::until(2040, "issuing", Some((&root, 1)));
+        // The year and the number of each list.
+        for (winner, loser) in [
+            ((2026, 1), (2025, 2)),
+            ((2026, 256), (2026, 255)),
+            ((2026, 2), (2030, 1)),
+            ((2030, 2), (2026, 1)),
+            ((2030, 1), (2026, 1)),
+        ] {
+            let [winner, loser] = [(winner, 7), (loser, 8)].map(|((year, number), serial)| {
+                issuing.list_with(year, &[serial], &CrlOptions { number, ..CrlOptions::default() })
+            });
+            for text in [format!("{winner}{loser}"), format!("{loser}{winner}")] {
+                for listed in [&root, &issuing] {
+                    let fixture = Fixture::new(&[listed], std::slice::from_ref(&text));
+                    fixture.verify(&issuing.chain(7)).unwrap_err();
+                    fixture.verify(&issuing.chain(8)).unwrap();
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_single_list_applies_whatever_its_date_except_for_a_released_certificate() {
+        let ca = Ca::new("devices");
+        let options = CrlOptions { released: Some(8), ..CrlOptions::default() };
+        let fixture = Fixture::new(&[&ca], &[ca.list_with(2030, &[7], &options)]);
+        fixture.verify(&[ca.client(7)]).unwrap_err();
+        fixture.verify(&[ca.client(8)]).unwrap();
+    }
+
+    #[test]
+    fn the_list_of_a_sent_ca_counts_for_its_key_under_any_name() {
+        let root = Ca::new("root");
+        let issuing = Ca::until(2040, "issuing", Some((&root, 1)));
+        let namesake = Ca::until(2040, "respelt", Some((&root, 2)));
+        let respelt = issuing.renamed("respelt");
+        for list in [respelt.list(&[7]), respelt.list_without_key_id(2026, &[7])] {
+            let fixture = Fixture::new(&[&root], &[list]);
+            for _ in 0..2 {
+                fixture.verify(&namesake.chain(7)).unwrap();
+                fixture.verify(&issuing.chain(7)).unwrap_err();
+                fixture.verify(&issuing.chain(8)).unwrap();
+            }
+        }
+    }
 }

@@ -6,16 +6,19 @@
 use super::signature_checks::SignatureChecks;
 use crate::der::{self, SEQUENCE, contents};
 use crate::distinguished_name::X509Name;
+use std::cmp::Ordering;
 use std::ops::Range;
 use x509_parser::asn1_rs::{Any, Class, FromDer as _, Tag};
 use x509_parser::error::X509Error;
 use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::nom::{self, Offset as _};
+use x509_parser::num_bigint::BigUint;
 use x509_parser::oid_registry::{
     OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER, OID_X509_EXT_CRL_NUMBER,
     OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_ISSUER_DISTRIBUTION_POINT,
 };
 use x509_parser::revocation_list::{CertificateRevocationList, RevokedCertificate};
+use x509_parser::x509::ReasonCode;
 
 #[derive(Debug)]
 pub(crate) struct CrlContent {
@@ -28,6 +31,8 @@ pub(crate) struct CrlContent {
     pub(crate) key_id: Option<Vec<u8>>,
     /// The extension that limits the list to some of the certificates (§5.2.5).
     pub(crate) distribution_point: Option<Vec<u8>>,
+    /// The CRL number (§5.2.3).
+    number: Option<BigUint>,
     /// When the list was issued, in seconds since the epoch.
     pub(crate) issued_at: i64,
     /// When the list expires.
@@ -73,11 +78,26 @@ impl CrlContent {
             issuer_name: list.issuer().to_string().escape_debug().to_string(),
             key_id,
             distribution_point: distribution_point.map(|extension| extension.value.to_vec()),
+            number: list.crl_number().cloned(),
             issued_at: list.last_update().timestamp(),
             expires_at: list.next_update().map(|time| time.timestamp()),
             serials: revoked_serials(&der, entries)?,
             der,
         })
+    }
+
+    /// Compares two lists of a CA: the newer one is greater. Dates decide, because a CA that is
+    /// restored from a backup repeats its numbers. But a list that was signed in advance must not
+    /// hide today's, so the numbers decide if a date is after `now`, in seconds since the epoch.
+    pub(crate) fn compare_age(&self, other: &Self, now: i64) -> Ordering {
+        let by_date = self.issued_at.cmp(&other.issued_at);
+        let numbers = self.number.as_ref().zip(other.number.as_ref());
+        let by_number = numbers.map_or(Ordering::Equal, |(own, other)| own.cmp(other));
+        if self.issued_at.max(other.issued_at) > now {
+            by_number.then(by_date)
+        } else {
+            by_date.then(by_number)
+        }
     }
 
     /// Whether the list revokes this serial number.
@@ -120,6 +140,10 @@ fn revoked_serials(list: &[u8], mut entries: &[u8]) -> Result<Vec<Range<usize>>,
         entries = rest;
         if entry.extensions().iter().any(|extension| extension.critical) {
             return Err(CrlFault::CriticalEntry);
+        }
+        // This reason ends a hold (§6.3.3 k). Some CAs also write it into complete lists.
+        if entry.reason_code().is_some_and(|(_, reason)| reason == ReasonCode::RemoveFromCRL) {
+            continue;
         }
         let serial = without_zeros(entry.raw_serial());
         let start = list.offset(serial);
