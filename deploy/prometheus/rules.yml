@@ -633,6 +633,6 @@ groups:
         annotations:
           summary: "new certificate files of listener {{ $labels.listener }} cannot be used on {{ $value }} instance(s)"
           description: >-
-            The former certificates stay in use until they expire. `tidegate check` names the file and the error.
+            The former certificates stay in use until they expire. `tidegate reload --check` names the file and the error.
           page: *listeners
           manual: docs/certificates.md#renewal

@@ -119,7 +119,7 @@ pub(super) fn with_issuers(
 }
 
 /// Whether `issuer` has signed this certificate of another key.
-fn has_signed(
+pub(super) fn has_signed(
     issuer: &CertificateFacts,
     facts: &CertificateFacts,
     algorithms: &WebPkiSupportedAlgorithms,

@@ -1,97 +1,106 @@
 //! Notices when a CA is left without its revocation list, because its revoked clients would get in.
 //!
-//! Within a process, each list needs a successor, or it stays in force. After a start there is
-//! nothing to compare with, so only the CAs of `client_ca` can be seen to lack a list.
+//! Within a process, each list needs a successor, or it stays in force for as long as clients of its
+//! CA can get in. After a start there is nothing to compare with, so
+//! only the CAs of `client_ca` can be seen to lack a list.
 
+use super::ca_history::{CaAccess, CaChange, CaHistory};
 use super::crl::{Crl, CrlContext};
 use super::revocation::Revocation;
 use crate::files::facts::CertificateFacts;
 use crate::files::report::{FileReport, TlsReport, shortened};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Which CAs of a listener have revocation lists.
 #[derive(Debug, Default)]
 pub(crate) struct ListCoverage {
-    /// The lists that need a successor when the files are read again.
-    expected: Vec<Arc<Crl>>,
+    expected: Vec<ExpectedList>,
+    cas: CaHistory,
     /// The files lack a list that is still in force.
     pub(crate) has_lost_list: bool,
 }
 
+/// A list that needs a successor when the files are read again.
+#[derive(Debug)]
+struct ExpectedList {
+    list: Arc<Crl>,
+    /// The [`Crl::anchors`] of its predecessors.
+    earlier_anchors: BTreeSet<Vec<u8>>,
+}
+
+impl ExpectedList {
+    fn anchors(&self) -> BTreeSet<Vec<u8>> {
+        &self.earlier_anchors | &self.list.anchors()
+    }
+}
+
 impl ListCoverage {
     /// Compares newly `read` lists with the former ones, and adds those that are lost, each with a
-    /// mistake. `former_cas` were in `client_ca` until now.
+    /// mistake.
     pub(super) fn follow(
         &self,
-        former_cas: &[&CertificateFacts],
         read: &mut Revocation,
         context: &CrlContext<'_>,
         report: &mut TlsReport,
     ) -> Self {
+        let cas = self.cas.next(&context.authorities);
+        let algorithms = &context.algorithms;
+        let change = CaChange { before: &self.cas, after: &cas, revocation: read, algorithms };
+        // This also finds the signers of successors, whose entries may revoke a CA.
+        let missing = self.expected.iter().filter(|one| self.is_lost(&one.list, read, context));
         let mut lost = Vec::new();
-        let mut expected = Vec::new();
-        for former in &self.expected {
-            let successors = read.lists().iter();
-            let successors: Vec<_> =
-                successors.filter(|list| list.is_by_ca_of(former, &context.algorithms)).collect();
+        for former in missing.collect::<Vec<_>>() {
             // If the configuration names other files, the list was removed on purpose.
-            let is_needed = context.settings.crl.contains(&former.path)
-                && may_have_clients(former, former_cas, &context.authorities, read);
-            if is_needed && self.is_lost(former, &successors, context) {
-                lost.push(Arc::clone(former));
+            let is_named = context.settings.crl.contains(&former.list.path);
+            let access = change.access(&former.list, &former.anchors());
+            if is_named && access != CaAccess::Closed {
+                report_lost(&former.list, access, report);
+                lost.push(&former.list);
             }
-            expected.extend(successors.into_iter().map(Arc::as_ptr));
         }
         for list in &lost {
             read.keep(list);
-            expected.push(Arc::as_ptr(list));
-            let message = format_args!(
-                "the list of {} is missing in this file, so the certificates that it revokes might be accepted again; put it back, or rename \
-                 the file in crl to confirm the removal",
-                list.issuer_name
-            );
-            FileReport { key: "crl".to_owned(), path: &list.path, report }
-                .mistake::<()>(None, message);
         }
-        // A stranger's list that came with a wrong file may leave with it.
-        let lists = read.lists().iter().filter(|list| {
-            lost.is_empty() || list.signer().is_some() || expected.contains(&Arc::as_ptr(list))
+        let expected = read.lists().iter().filter_map(|list| {
+            let predecessors = self.expected.iter().filter(|former| {
+                Arc::ptr_eq(list, &former.list) || list.is_by_ca_of(&former.list, algorithms)
+            });
+            let predecessors: Vec<_> = predecessors.collect();
+            // A stranger's list that came with a wrong file may leave with it.
+            let is_stranger = predecessors.is_empty() && list.signer().is_none();
+            (lost.is_empty() || !is_stranger).then(|| ExpectedList {
+                list: Arc::clone(list),
+                earlier_anchors: predecessors.iter().flat_map(|one| one.anchors()).collect(),
+            })
         });
-        Self { expected: lists.cloned().collect(), has_lost_list: !lost.is_empty() }
+        Self { expected: expected.collect(), cas, has_lost_list: !lost.is_empty() }
     }
 
     /// A CA may split its list by distribution points, and may move them. So a part only counts as
-    /// lost if fewer parts are left. `successors`: the new lists of its CA.
-    fn is_lost(&self, former: &Crl, successors: &[&Arc<Crl>], context: &CrlContext<'_>) -> bool {
+    /// lost if fewer parts are left.
+    fn is_lost(&self, former: &Crl, read: &Revocation, context: &CrlContext<'_>) -> bool {
+        let is_of_ca = |list: &&Arc<Crl>| list.is_by_ca_of(former, &context.algorithms);
+        let successors: Vec<_> = read.lists().iter().filter(is_of_ca).collect();
         let is_replaced = successors.iter().any(|list| {
             list.distribution_point.is_none()
                 || list.distribution_point == former.distribution_point
         });
-        let parts =
-            self.expected.iter().filter(|list| list.is_by_ca_of(former, &context.algorithms));
+        let parts = self.expected.iter().map(|one| &one.list).filter(is_of_ca);
         !is_replaced && successors.len() < parts.count()
     }
 }
 
-/// Whether clients of the list's CA can still get in: the CA is in `client_ca`, or they can send it
-/// as an intermediate, and it is not revoked itself.
-fn may_have_clients(
-    list: &Crl,
-    former_cas: &[&CertificateFacts],
-    cas: &[&CertificateFacts],
-    read: &Revocation,
-) -> bool {
-    let stays = |former: &CertificateFacts| cas.iter().any(|ca| ca.public_key == former.public_key);
-    match former_cas.iter().find(|ca| list.signer() == Some(&ca.public_key)) {
-        Some(root) if root.issuer == root.subject => stays(root),
-        Some(listed) => {
-            let mut issuers = cas.iter().filter(|ca| ca.subject == listed.issuer).peekable();
-            let is_alone = issuers.peek().is_none() && stays(listed);
-            is_alone || issuers.any(|ca| !read.has(&ca.public_key, &listed.serial))
-        }
-        // It is unknown which of the former CAs has signed this intermediate.
-        None => former_cas.iter().any(|former| stays(former)),
-    }
+fn report_lost(list: &Crl, access: CaAccess, report: &mut TlsReport) {
+    let reason = match access {
+        CaAccess::Open => "clients of that CA can still get in",
+        _ => "it is unknown whether clients still send that CA as an intermediate",
+    };
+    let message = format_args!(
+        "the list of {} is missing in this file, and {reason}; put it back, or rename the file in crl to confirm the removal",
+        list.issuer_name
+    );
+    FileReport { key: "crl".to_owned(), path: &list.path, report }.mistake::<()>(None, message);
 }
 
 /// Warns of the `trusted` CAs that have no list while others have one. Returns their names.
@@ -117,7 +126,8 @@ pub(super) fn report_cas_without_list(
 #[cfg(test)]
 mod tests {
     use crate::clients::tests::Fixture;
-    use crate::testing::{Ca, CrlOptions, der_of, pem};
+    use crate::testing::{Ca, CrlOptions, der_of, params, pem};
+    use rcgen::{BasicConstraints, IsCa};
 
     fn root_and_issuing() -> (Ca, Ca) {
         let root = Ca::new("root");
@@ -177,6 +187,77 @@ mod tests {
             assert_eq!(replace_lists(&mut fixture, &staying.list(&[revoked])), lost);
             fixture.verify(&issuing.chain(7)).unwrap_err();
         }
+    }
+
+    /// Writes `client_ca`, and has the files read.
+    fn replace_cas(fixture: &mut Fixture, cas: &[&Ca]) {
+        fixture.folder.write("ca.crt", &cas.iter().map(|ca| ca.pem()).collect::<String>());
+        fixture.read();
+        assert_eq!(fixture.mistakes(), [""; 0]);
+    }
+
+    #[test]
+    fn a_list_may_leave_long_after_its_root_also_beside_a_new_key_of_that_name() {
+        let (root, issuing) = root_and_issuing();
+        for name in ["root", "other"] {
+            let next = Ca::new(name);
+            let lists = || [&root, &issuing, &next].map(|ca| ca.list_without_key_id(2026, &[7]));
+            let mut fixture = Fixture::new(&[&root, &issuing, &next], &[lists().concat()]);
+            replace_cas(&mut fixture, &[&next]);
+            assert_eq!(replace_lists(&mut fixture, &lists().concat()), 0);
+            assert_eq!(replace_lists(&mut fixture, &next.list(&[7])), 0);
+        }
+    }
+
+    #[test]
+    fn a_list_that_may_be_damaged_is_refused_unless_a_newer_one_replaces_it() {
+        let [ours, namesake] = ["devices", "devices"].map(Ca::new);
+        for (year, is_refused) in [(2025, false), (2027, true)] {
+            let lists = [namesake.list_without_key_id(year, &[]), ours.list(&[7])];
+            assert_eq!(Fixture::new(&[&ours], &lists).clients.is_none(), is_refused);
+        }
+    }
+
+    #[test]
+    fn the_list_of_an_intermediate_outlasts_its_place_in_client_ca() {
+        let (root, upper) = root_and_issuing();
+        let lower = Ca::until(2040, "lower", Some((&upper, 1)));
+        for (leaving, reason) in [(&upper, "can still get in"), (&lower, "it is unknown")] {
+            let mut fixture =
+                Fixture::new(&[&root, leaving], &[root.list(&[]) + &leaving.list(&[7])]);
+            replace_cas(&mut fixture, &[&root]);
+            assert_eq!(replace_lists(&mut fixture, &root.list(&[])), 1);
+            assert!(fixture.mistakes()[0].contains(reason), "{:?}", fixture.mistakes());
+        }
+    }
+
+    #[test]
+    fn the_list_of_a_sent_ca_leaves_with_the_root_below_which_it_was_seen() {
+        let (root, issuing) = root_and_issuing();
+        let next = Ca::new("next");
+        for (was_sent, lost) in [(true, 0), (false, 1)] {
+            let mut fixture =
+                Fixture::new(&[&root, &next], &[next.list(&[]) + &issuing.list(&[7])]);
+            if was_sent {
+                fixture.verify(&issuing.chain(8)).unwrap();
+            }
+            replace_cas(&mut fixture, &[&next]);
+            assert_eq!(replace_lists(&mut fixture, &next.list(&[])), lost);
+        }
+    }
+
+    #[test]
+    fn the_list_of_a_former_root_stays_if_clients_send_it_as_an_intermediate() {
+        let [old, next] = ["old", "next"].map(Ca::new);
+        let mut crossed = params("old");
+        crossed.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let crossed = crossed.signed_by(old.issuer.key(), &next.issuer).unwrap();
+        let chain = |serial| [old.client(serial), crossed.der().clone()];
+        let mut fixture = Fixture::new(&[&old, &next], &[old.list(&[7]) + &next.list(&[])]);
+        replace_cas(&mut fixture, &[&next]);
+        fixture.verify(&chain(8)).unwrap();
+        assert_eq!(replace_lists(&mut fixture, &next.list(&[])), 1);
+        fixture.verify(&chain(7)).unwrap_err();
     }
 
     #[test]

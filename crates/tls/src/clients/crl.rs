@@ -10,9 +10,11 @@ use crate::files::facts::{CertificateFacts, key_id_of};
 use crate::files::report::FileReport;
 use crate::files::validity;
 use crate::settings::{ClientSettings, CrlExpired};
+use parking_lot::Mutex;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{SubjectPublicKeyInfoDer, TrustAnchor};
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -30,6 +32,8 @@ pub(crate) struct Crl {
     /// The list encodes the issuer's name in other bytes than the CA's certificate.
     pub(crate) is_reencoded: bool,
     signer: OnceLock<Vec<u8>>,
+    /// See [`Self::anchors`]. `None`: the signer is in `client_ca`.
+    anchors: Option<Mutex<BTreeSet<Vec<u8>>>>,
 }
 
 impl Deref for Crl {
@@ -45,6 +49,8 @@ pub(crate) struct CrlContext<'a> {
     /// The CAs for all server names of the listener.
     pub(crate) authorities: Vec<&'a CertificateFacts>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
+    /// The lists of all files.
+    pub(crate) lists: &'a [Option<CrlSections>],
     /// In seconds since the epoch.
     pub(crate) now: i64,
 }
@@ -78,6 +84,18 @@ impl Crl {
     /// the CA's certificate.
     pub(crate) fn signer(&self) -> Option<&[u8]> {
         self.signer.get().map(Vec::as_slice)
+    }
+
+    /// The keys in `client_ca` below which clients have sent the list's CA as an intermediate.
+    pub(crate) fn anchors(&self) -> BTreeSet<Vec<u8>> {
+        self.anchors.as_ref().map(|anchors| anchors.lock().clone()).unwrap_or_default()
+    }
+
+    /// The list has applied to a path that ends at this CA.
+    pub(crate) fn record_anchor(&self, anchor: &TrustAnchor<'_>) {
+        if let Some(anchors) = &self.anchors {
+            anchors.lock().insert(spki_for_anchor(anchor).to_vec());
+        }
     }
 
     /// Whether one of the lists replaces the other. Never before both signers are known, because a list may name no signer, or a wrong one.
@@ -147,6 +165,11 @@ impl Crl {
         self.key_id.is_some() && self.key_id.as_deref() == key_id
     }
 
+    /// Whether name or key identifier allow that this CA has signed the list.
+    pub(crate) fn may_be_of(&self, ca: &CertificateFacts) -> bool {
+        ca.subject == self.issuer.canonical || self.may_be_by(ca.key_id.as_deref())
+    }
+
     /// Two CAs of one name have different keys, and most lists name theirs.
     fn may_be_by(&self, key_id: Option<&[u8]>) -> bool {
         match (self.key_id.as_deref(), key_id) {
@@ -191,12 +214,14 @@ fn with_signer(
         is_bound_to_name: false,
         is_reencoded: false,
         signer: OnceLock::new(),
+        anchors: Some(Mutex::default()),
     };
     if let Some(signer) = signer(&list, context, file)? {
         list.is_bound_to_name = signer.subject == list.issuer.canonical;
         let anchor = webpki::anchor_from_trusted_cert(&signer.der);
         list.is_reencoded = anchor.is_ok_and(|ca| *ca.subject != *list.issuer.written);
         list.signer = signer.public_key.clone().into();
+        list.anchors = None;
     }
     report_dates(&list, context.settings.crl_expired, file);
     Some(list)
@@ -219,7 +244,7 @@ fn signer<'a>(
     let is_named = |facts: &CertificateFacts| facts.subject == list.issuer.canonical;
     // The signature decides. It takes long for long lists, so CAs that the list names come first, and those it excludes are skipped.
     let mut candidates = context.authorities.clone();
-    candidates.retain(|facts| is_named(facts) || list.may_be_by(facts.key_id.as_deref()));
+    candidates.retain(|facts| list.may_be_of(facts));
     candidates.sort_by_key(|facts| (!is_named(facts), !list.names_signer(facts.key_id.as_deref())));
     if let Some(facts) = candidates.iter().find(|ca| is_signed_by(list, &ca.public_key, algorithms))
     {
@@ -227,11 +252,12 @@ fn signer<'a>(
     }
     let is_claimed = |facts: &&CertificateFacts| {
         let key_id = facts.key_id.as_deref();
-        list.names_signer(key_id) || (is_named(facts) && list.may_be_by(key_id))
+        list.names_signer(key_id)
+            || (is_named(facts) && list.may_be_by(key_id) && !is_outdated(list, facts, context))
     };
     if let Some(facts) = candidates.iter().copied().find(is_claimed) {
         let message = format_args!(
-            "not signed by {}, which is in client_ca: the list is damaged, or another CA signed it",
+            "not signed by {}, which is in client_ca: the list is damaged, or another CA signed it, such as a former key of that name",
             facts.name
         );
         return file.mistake(Some(line), message);
@@ -246,6 +272,17 @@ fn signer<'a>(
     );
     file.warning(Some(line), message);
     Some(None)
+}
+
+/// Whether the CA has signed a list that would replace this one. A list without a key identifier,
+/// as OpenSSL writes it, may be damaged or be that of the CA's former key. Then it does not matter.
+fn is_outdated(list: &Crl, ca: &CertificateFacts, context: &CrlContext<'_>) -> bool {
+    context.lists.iter().flatten().flatten().any(|(_, other)| {
+        other.issuer.canonical == list.issuer.canonical
+            && other.distribution_point == list.distribution_point
+            && other.compare_age(list, context.now).is_ge()
+            && is_signed_by(other, &ca.public_key, &context.algorithms)
+    })
 }
 
 fn report_dates(list: &Crl, expired: CrlExpired, file: &mut FileReport<'_>) {

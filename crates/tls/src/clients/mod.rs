@@ -110,11 +110,6 @@ impl ClientVerification {
         found.map(|(_, trust)| trust)
     }
 
-    /// The CAs for all server names.
-    fn all_authorities(&self) -> Vec<&CertificateFacts> {
-        self.trusts.iter().flat_map(|(_, trust)| trust.authorities.iter()).collect()
-    }
-
     pub(super) fn authorities(&self) -> usize {
         let trusts = self.trusts.iter();
         trusts.map(|(_, trust)| trust.authorities.len()).sum()
@@ -185,23 +180,25 @@ fn revocation(
         return Some(Default::default());
     }
     let known = authorities.iter().flatten();
+    let lists = Revocation::read_files(&clients.crl, files, report);
     let context = CrlContext {
         settings: clients,
+        lists: &lists,
         authorities: known.flat_map(|authorities| authorities.iter()).collect(),
         algorithms: policy.provider.signature_verification_algorithms,
         now: report.now.unwrap_or_else(|| revocation::seconds(UnixTime::now())),
     };
     let last_good = former.and_then(FormerVerification::last_good);
     let last_good = last_good.map(|last_good| &last_good.revocation);
-    let mut read = Revocation::read(&context, last_good, files, report)?;
+    let mut read = Revocation::new(&context, last_good, report)?;
     let no_coverage = ListCoverage::default();
     let coverage = former.map_or(&no_coverage, |former| &former.clients.coverage);
-    let former_cas = former.map(|former| former.clients.all_authorities()).unwrap_or_default();
-    let coverage = coverage.follow(&former_cas, &mut read, &context, report);
+    let coverage = coverage.follow(&mut read, &context, report);
     (!coverage.has_lost_list || last_good.is_some()).then_some((read, coverage))
 }
 
 pub(super) mod authorities;
+mod ca_history;
 mod coverage;
 pub(super) mod crl;
 mod name_constraints;

@@ -5,12 +5,13 @@
 
 use super::crl;
 use super::crl::{Crl, CrlContext, Issuer};
+use crate::files::crl_file::CrlSections;
 use crate::files::report::{FileReport, TlsReport};
 use crate::files::{TlsFiles, crl_file, validity};
 use crate::settings::CrlExpired;
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::UnixTime;
-use std::path::Path;
+use rustls::pki_types::{TrustAnchor, UnixTime};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use webpki::{Cert, Error, VerifiedPath};
 
@@ -29,31 +30,37 @@ pub(crate) struct RevocationRules {
 }
 
 impl Revocation {
-    /// Reads all files of `crl`. `None`: mistakes have been reported. A file that cannot be used keeps its lists of `last_good`.
-    pub(crate) fn read(
-        context: &CrlContext<'_>,
-        last_good: Option<&Self>,
+    /// Reads all files of `crl`. `None` stands for a file whose mistakes have been reported.
+    pub(crate) fn read_files(
+        paths: &[PathBuf],
         files: &TlsFiles<'_>,
         report: &mut TlsReport,
+    ) -> Vec<Option<CrlSections>> {
+        let read = |index| crl_file::read(files, &mut report_of(paths, index, report));
+        (0..paths.len()).map(read).collect()
+    }
+
+    /// Assigns the lists of all files to their CAs. `None`: mistakes have been reported. A file that
+    /// cannot be used keeps its lists of `last_good`.
+    pub(crate) fn new(
+        context: &CrlContext<'_>,
+        last_good: Option<&Self>,
+        report: &mut TlsReport,
     ) -> Option<Self> {
-        let paths = &context.settings.crl;
         let mut all = Self { lists: Vec::new(), read_at: context.now };
         let mut is_good = true;
-        for (index, path) in paths.iter().enumerate() {
-            let key = match paths.len() {
-                1 => "crl".to_owned(),
-                _ => format!("crl[{index}]"),
-            };
-            let mut file = FileReport { key, path, report };
-            let lists = crl_file::read(files, &mut file);
-            if let Some(lists) = lists.and_then(|all| crl::with_signers(&all, context, &mut file)) {
+        for (index, lists) in context.lists.iter().enumerate() {
+            let mut file = report_of(&context.settings.crl, index, report);
+            let lists = lists.as_ref().and_then(|all| crl::with_signers(all, context, &mut file));
+            if let Some(lists) = lists {
                 for list in lists {
                     let line = list.line;
                     all.add(list.into(), Some(line), &mut file);
                 }
                 continue;
             }
-            let former = last_good.map(|last_good| last_good.of_file(path)).unwrap_or_default();
+            let former =
+                last_good.map(|last_good| last_good.of_file(file.path)).unwrap_or_default();
             is_good &= !former.is_empty();
             for list in former {
                 all.add(list, None, &mut file);
@@ -129,16 +136,17 @@ impl Revocation {
     ) -> Result<(), Error> {
         let mut certificate = &**path.end_entity();
         for issuer in path.intermediate_certificates() {
-            self.check(certificate, || Issuer::sent(issuer), rules, now)?;
+            self.check(certificate, || Issuer::sent(issuer), path.anchor(), rules, now)?;
             certificate = issuer;
         }
-        self.check(certificate, || Issuer::listed(path.anchor()), rules, now)
+        self.check(certificate, || Issuer::listed(path.anchor()), path.anchor(), rules, now)
     }
 
     fn check<'a>(
         &self,
         certificate: &Cert<'_>,
         issuer: impl FnOnce() -> Issuer<'a>,
+        anchor: &TrustAnchor<'_>,
         rules: &RevocationRules,
         now: UnixTime,
     ) -> Result<(), Error> {
@@ -150,6 +158,7 @@ impl Revocation {
         let mut lists = Vec::new();
         for list in &self.lists {
             if list.applies_to(name, &issuer, &rules.algorithms)? {
+                list.record_anchor(anchor);
                 lists.push(list);
             }
         }
@@ -219,6 +228,15 @@ impl Revocation {
             [issuer, key_id].into_iter().chain(reencoded).chain(list.serials())
         })
     }
+}
+
+/// The report of one of the files in `crl`.
+fn report_of<'a>(paths: &'a [PathBuf], index: usize, report: &'a mut TlsReport) -> FileReport<'a> {
+    let key = match paths.len() {
+        1 => "crl".to_owned(),
+        _ => format!("crl[{index}]"),
+    };
+    FileReport { key, path: &paths[index], report }
 }
 
 pub(super) fn seconds(now: UnixTime) -> i64 {

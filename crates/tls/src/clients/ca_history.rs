@@ -1,0 +1,120 @@
+//! The CAs that a listener has and has had in `client_ca`, to tell whose clients can still get in.
+//!
+//! A revocation list does not say whether a root or an intermediate has signed it. The clients of
+//! a root that has left are out, but those of an intermediate get in by sending it.
+
+use super::authorities::has_signed;
+use super::crl::{Crl, is_signed_by};
+use super::revocation::Revocation;
+use crate::files::facts::CertificateFacts;
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use std::collections::BTreeSet;
+
+/// Most former CAs that are remembered. The list of a forgotten one counts as an intermediate's.
+const FORMER_MAX: usize = 256;
+
+/// Whether the clients of a CA can get in, unless they are revoked themselves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CaAccess {
+    Closed,
+    /// Only if the CA is an intermediate below one in `client_ca`.
+    Possible,
+    Open,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct CaHistory {
+    listed: Vec<CertificateFacts>,
+    /// The latest comes first.
+    former: Vec<CertificateFacts>,
+}
+
+/// The CAs before and after a reading of the files.
+pub(super) struct CaChange<'a> {
+    pub(super) before: &'a CaHistory,
+    pub(super) after: &'a CaHistory,
+    /// The lists that were read.
+    pub(super) revocation: &'a Revocation,
+    pub(super) algorithms: &'a WebPkiSupportedAlgorithms,
+}
+
+impl CaHistory {
+    /// The history once `client_ca` has these certificates.
+    pub(super) fn next(&self, authorities: &[&CertificateFacts]) -> Self {
+        let cas = authorities.iter().filter(|facts| facts.may_sign().is_ok());
+        let listed: Vec<_> = cas.map(|facts| (*facts).clone()).collect();
+        let former = self.all().filter(|former| listed.iter().all(|ca| ca.der != former.der));
+        Self { former: former.take(FORMER_MAX).cloned().collect(), listed }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &CertificateFacts> {
+        self.listed.iter().chain(&self.former)
+    }
+
+    fn lists(&self, key: &[u8]) -> bool {
+        self.listed.iter().any(|ca| ca.public_key == key)
+    }
+}
+
+impl CaChange<'_> {
+    /// Whether the clients of the list's CA can get in after the change. `anchors`: the keys in
+    /// `client_ca` below which clients have sent that CA.
+    pub(super) fn access(&self, list: &Crl, anchors: &BTreeSet<Vec<u8>>) -> CaAccess {
+        let mut anchors_access = anchors.iter().map(|key| self.access_of(key, &mut Vec::new()));
+        let is_still_sent = anchors_access.any(|access| access != CaAccess::Closed);
+        let by_anchors = if is_still_sent { CaAccess::Possible } else { CaAccess::Closed };
+        let Some(key) = self.signer_of(list) else {
+            let has_former_ca =
+                self.before.listed.iter().any(|ca| self.after.lists(&ca.public_key));
+            // Until a client sends it, the CA may be below any other.
+            return if anchors.is_empty() && has_former_ca {
+                CaAccess::Possible
+            } else {
+                by_anchors
+            };
+        };
+        match self.access_of(key, &mut Vec::new()) {
+            // Removing a CA and its list together shows intent.
+            CaAccess::Possible if self.before.lists(key) && !self.after.lists(key) => by_anchors,
+            access => access.max(by_anchors),
+        }
+    }
+
+    /// The key of the present or former CA that has signed the list.
+    fn signer_of(&self, list: &Crl) -> Option<&[u8]> {
+        let is_signer = |ca: &&CertificateFacts| match list.signer() {
+            Some(key) => key == ca.public_key,
+            None => list.may_be_of(ca) && is_signed_by(list, &ca.public_key, self.algorithms),
+        };
+        self.after.all().find(is_signer).map(|ca| &*ca.public_key)
+    }
+
+    /// `visited`: the keys that were tried, because CAs may have signed each other.
+    fn access_of(&self, key: &[u8], visited: &mut Vec<Vec<u8>>) -> CaAccess {
+        if visited.iter().any(|other| other == key) {
+            return if self.after.lists(key) { CaAccess::Open } else { CaAccess::Closed };
+        }
+        visited.push(key.to_vec());
+        let certificates = self.after.all().filter(|ca| ca.public_key == key);
+        let access = certificates.map(|certificate| self.access_by(certificate, visited));
+        access.max().unwrap_or(CaAccess::Closed)
+    }
+
+    /// The access that one certificate of a CA gives.
+    fn access_by(&self, ca: &CertificateFacts, visited: &mut Vec<Vec<u8>>) -> CaAccess {
+        let issuers = self.after.all().filter(|issuer| has_signed(issuer, ca, self.algorithms));
+        let issuers: BTreeSet<&[u8]> = issuers.map(|issuer| &*issuer.public_key).collect();
+        if self.after.lists(&ca.public_key) && !issuers.iter().any(|key| self.after.lists(key)) {
+            return CaAccess::Open;
+        }
+        if issuers.is_empty() {
+            // Any listed CA but a sibling may be above the unknown issuer.
+            let is_below_one = ca.issuer != ca.subject
+                && (self.after.listed.iter())
+                    .any(|other| other.issuer != ca.issuer || other.issuer == other.subject);
+            return if is_below_one { CaAccess::Possible } else { CaAccess::Closed };
+        }
+        let issuers = issuers.into_iter().filter(|key| !self.revocation.has(key, &ca.serial));
+        issuers.map(|key| self.access_of(key, visited)).max().unwrap_or(CaAccess::Closed)
+    }
+}
