@@ -508,7 +508,6 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    #[ignore = "finds faults that are not corrected yet"]
     fn revocation_holds_or_is_explained_through_the_life_of_a_ca(
         steps in prop::collection::vec(step(), 1..13),
     ) {

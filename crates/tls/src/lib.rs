@@ -45,6 +45,7 @@ mod tickets;
 mod upstream;
 
 pub use certificates::CertificateError;
+pub use clients::revocability::CasWithoutList;
 pub use describe::{LEGACY_ADVICE, describe};
 pub use files::TlsFiles;
 pub use files::cert_dir::keys_in_folder;

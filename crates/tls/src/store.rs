@@ -2,6 +2,7 @@
 
 use super::certificates::CertificateError;
 use super::clients::ClientVerification;
+use super::clients::revocability::CasWithoutList;
 use super::files::report::{TlsFinding, TlsReport};
 use super::files::{FileDigests, TlsFiles, validity};
 use super::identity::TlsIdentity;
@@ -222,10 +223,10 @@ impl Store {
         findings.collect()
     }
 
-    /// The CAs that have no revocation list while others have one: their names, for each file of CAs.
-    pub fn cas_without_list(&self) -> Vec<String> {
+    /// The CAs that have no revocation list while others have one.
+    pub fn cas_without_list(&self) -> Vec<CasWithoutList> {
         let trusts = &self.current.load().clients.trusts;
-        trusts.iter().filter_map(|(_, trust)| trust.cas_without_list.clone()).collect()
+        trusts.iter().flat_map(|(_, trust)| trust.cas_without_list.clone()).collect()
     }
 
     /// A digest that is equal wherever the same client certificates are accepted. `None`: no

@@ -241,10 +241,10 @@ impl InstanceBackend {
                 let problem = Problem::new(cause, Severity::error_if(is_invalid), text, advice);
                 found.push(problem.about([subject]));
             }
-            for names in store.cas_without_list() {
+            for tidegate_tls::CasWithoutList { names, advice } in store.cas_without_list() {
                 let text = format!("listener {name} has no revocation list of {names}");
-                let advice = "no certificate from there counts as revoked; add a list for each CA to crl, an empty one if it has revoked nothing";
-                let problem = Problem::new(ProblemCause::CrlMissing, Severity::Warn, text, advice);
+                let advice = format!("no certificate from there counts as revoked; {advice}");
+                let problem = Problem::new(ProblemCause::CrlMissing, Severity::Warn, text, &advice);
                 found.push(problem.about([format!("{names} of listener {name}")]));
             }
             if store.mistake_count() > 0 {

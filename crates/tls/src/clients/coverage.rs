@@ -7,8 +7,7 @@
 use super::ca_history::{CaAccess, CaChange, CaHistory};
 use super::crl::{Crl, CrlContext};
 use super::revocation::Revocation;
-use crate::files::facts::CertificateFacts;
-use crate::files::report::{FileReport, TlsReport, shortened};
+use crate::files::report::{FileReport, TlsReport};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -101,26 +100,6 @@ fn report_lost(list: &Crl, access: CaAccess, report: &mut TlsReport) {
         list.issuer_name
     );
     FileReport { key: "crl".to_owned(), path: &list.path, report }.mistake::<()>(None, message);
-}
-
-/// Warns of the `trusted` CAs that have no list while others have one. Returns their names.
-pub(super) fn report_cas_without_list(
-    trusted: &[&CertificateFacts],
-    revocation: &Revocation,
-    file: &mut FileReport<'_>,
-) -> Option<String> {
-    revocation.lists().first()?;
-    let without = trusted.iter().filter(|facts| {
-        facts.may_sign().is_ok() && revocation.signed_by(&facts.public_key).next().is_none()
-    });
-    let line = without.clone().next()?.line;
-    let names = shortened(without.map(|facts| facts.name.clone()));
-    let message = format_args!(
-        "crl has no list of {names}, so no certificate from there counts as revoked; add a list for each CA, an empty one if it has \
-         revoked nothing"
-    );
-    file.warning(Some(line), message);
-    Some(names)
 }
 
 #[cfg(test)]
@@ -269,21 +248,6 @@ mod tests {
         for (next, lost) in [(format!("{a}{c}"), 0), (ca.list(&[7]), 0), (a.clone(), 1)] {
             let mut fixture = Fixture::new(&[&ca], &[format!("{a}{b}")]);
             assert_eq!(replace_lists(&mut fixture, &next), lost);
-        }
-    }
-
-    #[test]
-    fn a_ca_without_a_list_is_named_only_beside_one_that_has_a_list() {
-        let (root, issuing) = root_and_issuing();
-        for (lists, is_named) in [
-            (vec![], false),
-            (vec![root.list(&[])], true),
-            (vec![root.list(&[]), issuing.list(&[])], false),
-            // A revoked CA has no clients.
-            (vec![root.list(&[1])], false),
-        ] {
-            let warnings = Fixture::new(&[&root, &issuing], &lists).warnings();
-            assert_eq!(warnings.contains("no list of CN=issuing"), is_named, "{warnings}");
         }
     }
 }

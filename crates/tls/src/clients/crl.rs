@@ -287,9 +287,11 @@ fn is_outdated(list: &Crl, ca: &CertificateFacts, context: &CrlContext<'_>) -> b
 
 fn report_dates(list: &Crl, expired: CrlExpired, file: &mut FileReport<'_>) {
     let name = &list.issuer_name;
-    let count = list.serials().len();
+    let partition = list.partition().map(|partition| format!(" in the partition for {partition}"));
+    let revoked =
+        format!("{} revoked by {name}{}", list.serials().len(), partition.unwrap_or_default());
     let Some(expires_at) = list.expires_at else {
-        file.note(format_args!("{count} revoked by {name}"));
+        file.note(revoked);
         return;
     };
     let date = validity::date(expires_at);
@@ -301,5 +303,5 @@ fn report_dates(list: &Crl, expired: CrlExpired, file: &mut FileReport<'_>) {
         let message = format_args!("the list of {name} was good until {date}; {consequence}");
         file.warning(Some(list.line), message);
     }
-    file.note(format_args!("{count} revoked by {name}, good until {date}"));
+    file.note(format_args!("{revoked}, good until {date}"));
 }

@@ -206,6 +206,7 @@ pub(super) mod path;
 #[cfg(test)]
 mod path_tests;
 mod recheck;
+pub(super) mod revocability;
 pub(super) mod revocation;
 pub(super) mod signed;
 #[cfg(test)]

@@ -195,6 +195,11 @@ impl Revocation {
         current.iter().filter_map(|list| list.expires_at).min()
     }
 
+    /// Whether `list` was issued after `other`.
+    pub(crate) fn is_newer(&self, list: &Crl, other: &Crl) -> bool {
+        list.compare_age(other, self.read_at).is_gt()
+    }
+
     /// The newest of those `lists` that `is_same_part` takes for versions of each other.
     fn newest<'a>(
         &self,

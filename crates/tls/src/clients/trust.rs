@@ -1,8 +1,8 @@
 //! Which client certificates a listener accepts.
 
 use super::authorities::{CaFile, with_issuers};
-use super::coverage::report_cas_without_list;
 use super::path::{self, ListedCertificate};
+use super::revocability::{self, CasWithoutList};
 use super::revocation::{Revocation, RevocationRules};
 use super::verifier::ClientVerifier;
 use crate::files::facts::CertificateFacts;
@@ -23,8 +23,7 @@ pub(crate) struct ClientTrust {
     /// Its CAs as they were read; none if no certificate is requested.
     pub(crate) authorities: Arc<[CertificateFacts]>,
     pub(crate) expiry: SessionExpiry,
-    /// The names of its CAs that have no revocation list, while others have one.
-    pub(crate) cas_without_list: Option<String>,
+    pub(crate) cas_without_list: Vec<CasWithoutList>,
 }
 
 /// When a session is no longer enough and the client is verified again, in seconds since the epoch.
@@ -51,7 +50,7 @@ impl ClientTrust {
             fingerprint: Fingerprint::of_listener(listener),
             authorities: Arc::default(),
             expiry: SessionExpiry::default(),
-            cas_without_list: None,
+            cas_without_list: Vec::new(),
         }
     }
 
@@ -75,6 +74,8 @@ impl ClientTrust {
             good_until: revocation.good_until().filter(|_| refuses),
             authorities: ends(&listed).into(),
         };
+        let cas_without_list =
+            revocability::report(&listed, &authorities, revocation, &mut ca.report(report));
         let verifier = ClientVerifier::new(listed, revocation.clone(), rules, settings);
         if verifier.root_hint_subjects().is_empty() && !trusted.is_empty() {
             let message = "the names of these CAs do not fit into the 64 KiB that TLS has for them, so none is sent; a client with several certificates may send the wrong one";
@@ -89,7 +90,7 @@ impl ClientTrust {
                 revocation,
             ),
             expiry,
-            cas_without_list: report_cas_without_list(&trusted, revocation, &mut ca.report(report)),
+            cas_without_list,
             verifier: Arc::new(verifier),
             authorities,
         }

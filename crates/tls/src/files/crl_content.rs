@@ -100,6 +100,34 @@ impl CrlContent {
         }
     }
 
+    /// The certificates to which the list is limited, for a message. `None`: it has no limit.
+    pub(crate) fn partition(&self) -> Option<String> {
+        const NAME: u8 = 0xa0;
+        const URI: u8 = 0x86;
+        const SOME_REASONS: u8 = 0x83;
+        let point = self.distribution_point.as_deref()?;
+        let fields = der::values(contents(point)).unwrap_or_default();
+        let names = fields.iter().find_map(|field| der::tagged(NAME, der::tagged(NAME, field)?));
+        let names = names.and_then(der::values).unwrap_or_default();
+        let mut text = match names.iter().find_map(|name| der::tagged(URI, name)) {
+            Some(uri) => uri.escape_ascii().to_string(),
+            None => "some certificates".to_owned(),
+        };
+        for (is_limited, limit) in [
+            (has_flag(point, Tag(1)), " (no CAs)"),
+            (has_flag(point, Tag(2)), " (only CAs)"),
+            (
+                fields.iter().any(|field| field.first() == Some(&SOME_REASONS)),
+                " (only some reasons)",
+            ),
+        ] {
+            if is_limited {
+                text.push_str(limit);
+            }
+        }
+        Some(text)
+    }
+
     /// Whether the list revokes this serial number.
     pub(crate) fn has(&self, serial: &[u8]) -> bool {
         let serial = without_zeros(serial);

@@ -1,0 +1,265 @@
+//! Reports what can be revoked: the lists that cover each CA of `client_ca`, and where a revocation
+//! would have no effect. Nothing here decides who gets in.
+
+use super::crl::Crl;
+use super::path::ListedCertificate;
+use super::revocation::Revocation;
+use crate::files::facts::CertificateFacts;
+use crate::files::report::{FileReport, shortened};
+
+const ADD_LIST: &str = "add a list for each CA to crl, an empty one if it has revoked nothing";
+
+/// An empty list would end the warning, and the clients that the other key revokes would stay.
+const SIGN_WITH_EACH_KEY: &str = "the list of another key of that name does not apply, so have each key sign a list of its own \
+                                  revoked certificates, and add it to crl";
+
+/// CAs of `client_ca` that have no revocation list, while others have one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CasWithoutList {
+    /// Their names, for a message.
+    pub names: String,
+    /// What the operator has to do.
+    pub advice: &'static str,
+}
+
+/// Reports on the trusted certificates of one file, if the listener has revocation lists. `all`
+/// also has the revoked ones, whose lists an operator may take for those of an earlier key.
+pub(super) fn report(
+    listed: &[ListedCertificate],
+    all: &[CertificateFacts],
+    revocation: &Revocation,
+    file: &mut FileReport<'_>,
+) -> Vec<CasWithoutList> {
+    if revocation.lists().is_empty() {
+        return Vec::new();
+    }
+    let listed: Vec<_> = listed.iter().filter(|one| one.facts.may_sign().is_ok()).collect();
+    let cas: Vec<_> = listed.iter().map(|one| &one.facts).collect();
+    let missing = report_missing_lists(&cas, revocation, file);
+    let all: Vec<_> = all.iter().filter(|facts| facts.may_sign().is_ok()).collect();
+    for one in &listed {
+        report_lists(&one.facts, &all, revocation, file);
+        report_list_of_later_key(&one.facts, &all, revocation, file);
+        report_missing_issuer(one, &cas, file);
+    }
+    missing
+}
+
+fn report_missing_lists(
+    cas: &[&CertificateFacts],
+    revocation: &Revocation,
+    file: &mut FileReport<'_>,
+) -> Vec<CasWithoutList> {
+    let without = cas.iter().filter(|ca| revocation.signed_by(&ca.public_key).next().is_none());
+    let (rekeyed, others): (Vec<&CertificateFacts>, _) = without.partition(|ca| {
+        cas.iter().any(|other| is_other_key_of(other, ca))
+            || revocation.lists().iter().any(|list| list.issuer.canonical == ca.subject)
+    });
+    let mut missing = Vec::new();
+    for (cas, advice) in [(others, ADD_LIST), (rekeyed, SIGN_WITH_EACH_KEY)] {
+        if let Some(first) = cas.first() {
+            let names = shortened(cas.iter().map(|ca| ca.name.clone()));
+            let message = format_args!(
+                "crl has no list of {names}, so no certificate from there counts as revoked; {advice}"
+            );
+            file.warning(Some(first.line), message);
+            missing.push(CasWithoutList { names, advice });
+        }
+    }
+    missing
+}
+
+fn is_other_key_of(other: &CertificateFacts, ca: &CertificateFacts) -> bool {
+    other.subject == ca.subject && other.public_key != ca.public_key
+}
+
+/// The lists that apply to the clients of a CA: those of its own name, or else misnamed ones.
+fn lists_of<'a>(ca: &'a CertificateFacts, revocation: &'a Revocation) -> Vec<&'a Crl> {
+    let signed = revocation.signed_by(&ca.public_key).map(|list| &**list);
+    let (named, mut others): (Vec<_>, Vec<_>) =
+        signed.partition(|list| list.issuer.canonical == ca.subject);
+    others.retain(|list| !list.is_bound_to_name);
+    if named.is_empty() { others } else { named }
+}
+
+fn place(list: &Crl) -> String {
+    format!("in {}, line {}", list.path.display(), list.line)
+}
+
+fn report_lists(
+    ca: &CertificateFacts,
+    cas: &[&CertificateFacts],
+    revocation: &Revocation,
+    file: &mut FileReport<'_>,
+) {
+    let name = &ca.name;
+    let lists = lists_of(ca, revocation);
+    if lists.is_empty() {
+        return;
+    }
+    let described = shortened(lists.iter().map(|list| match list.partition() {
+        Some(partition) => format!("the partition for {partition} {}", place(list)),
+        None => format!("the list {}", place(list)),
+    }));
+    let mut note = format!("the clients of {name} are covered by {described}");
+    if lists.iter().all(|list| list.distribution_point.is_some()) {
+        note.push_str("; if the CA has further partitions, crl needs all of them");
+    }
+    if cas.iter().any(|other| is_other_key_of(other, ca)) {
+        note.push_str("; the list of another key of that name does not apply to them");
+    }
+    file.note_at(ca.line, note);
+    let unused = revocation.signed_by(&ca.public_key).filter(|list| {
+        !list.is_bound_to_name && !lists.iter().any(|used| std::ptr::eq(*used, &***list))
+    });
+    for list in unused {
+        let message = format_args!(
+            "the list of {} {} does not apply to the clients of {name}, whose key has signed it, because that CA has a list under its own \
+             name; remove the outdated one",
+            list.issuer_name,
+            place(list)
+        );
+        file.warning(Some(ca.line), message);
+    }
+}
+
+/// Many CAs put all revoked certificates on one list after a change of keys, and sign it with the
+/// new key. A list of the old key that is empty, or is not renewed any more, only looks like its own.
+fn report_list_of_later_key(
+    ca: &CertificateFacts,
+    cas: &[&CertificateFacts],
+    revocation: &Revocation,
+    file: &mut FileReport<'_>,
+) {
+    let own = lists_of(ca, revocation);
+    let age = |facts: &CertificateFacts| (facts.validity.map(|(begin, _)| begin), facts.line);
+    let later_keys = cas.iter().filter(|other| is_other_key_of(other, ca) && age(other) > age(ca));
+    let mut later_lists = later_keys.flat_map(|other| lists_of(other, revocation));
+    let is_left_behind = |by: &Crl| {
+        own.iter().all(|list| list.serials().len() == 0 || revocation.is_newer(by, list))
+            && by.serials().any(|serial| !own.iter().any(|list| list.has(serial)))
+    };
+    if !own.is_empty()
+        && let Some(later) = later_lists.find(|list| is_left_behind(list))
+    {
+        let message = format_args!(
+            "the list {} is by another key of {}, and has entries that this key's older or empty list lacks; they revoke no certificate \
+             of this key, so have this key go on signing its own list",
+            place(later),
+            ca.name
+        );
+        file.warning(Some(ca.line), message);
+    }
+}
+
+/// A path ends at such an intermediate, so no list above it is consulted.
+fn report_missing_issuer(
+    ca: &ListedCertificate,
+    cas: &[&CertificateFacts],
+    file: &mut FileReport<'_>,
+) {
+    let ListedCertificate { facts, issuers, .. } = ca;
+    let is_root = |other: &&CertificateFacts| {
+        other.public_key == facts.public_key && other.issuer == other.subject
+    };
+    if issuers.is_empty() && !cas.iter().any(is_root) {
+        let message = format_args!(
+            "{} cannot be revoked, because its issuer is not in this file; to refuse its clients, you would have to remove it, or else \
+             list every CA up to the root, which also trusts what else they sign",
+            facts.name
+        );
+        file.warning(Some(facts.line), message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::clients::tests::Fixture;
+    use crate::testing::{Ca, CrlOptions};
+    use rcgen::CrlScope;
+
+    fn notes(fixture: &Fixture) -> String {
+        fixture.report.notes.iter().map(|note| format!("{note}\n")).collect::<Vec<_>>().concat()
+    }
+
+    #[test]
+    fn each_ca_is_shown_with_its_list_and_a_partition_as_such() {
+        let root = Ca::new("root");
+        let issuing = Ca::until(2040, "issuing", Some((&root, 1)));
+        let uri = Some("http://a.test/1.crl");
+        let options = CrlOptions { uri, scope: Some(CrlScope::CaCertsOnly), ..Default::default() };
+        let lists = [root.list(&[]), issuing.list_with(2026, &[], &options)];
+        let fixture = Fixture::new(&[&root, &issuing], &lists);
+        let notes = notes(&fixture);
+        for expected in [
+            "CN=root are covered by the list in 0.crl, line 1\n",
+            "CN=issuing are covered by the partition for http://a.test/1.crl (only CAs) in 1.crl, line 1; if",
+        ] {
+            assert!(notes.contains(expected), "{notes}");
+        }
+        assert_eq!(fixture.warnings(), "");
+    }
+
+    #[test]
+    fn a_ca_without_a_list_is_named_only_beside_one_that_has_a_list() {
+        let root = Ca::new("root");
+        let issuing = Ca::until(2040, "issuing", Some((&root, 1)));
+        for (lists, is_named) in [
+            (vec![], false),
+            (vec![root.list(&[])], true),
+            (vec![root.list(&[]), issuing.list(&[])], false),
+            // A revoked CA has no clients.
+            (vec![root.list(&[1])], false),
+        ] {
+            let warnings = Fixture::new(&[&root, &issuing], &lists).warnings();
+            assert_eq!(warnings.contains("no list of CN=issuing"), is_named, "{warnings}");
+            assert_eq!(warnings.contains("an empty one"), is_named, "{warnings}");
+        }
+    }
+
+    #[test]
+    fn an_old_key_is_warned_of_until_it_signs_a_current_list_of_its_own() {
+        let [old, new] = ["devices", "devices"].map(Ca::new);
+        let of_old = |year, serials| old.list_with(year, serials, &CrlOptions::default());
+        for (own, is_warned) in [
+            (String::new(), true),
+            (of_old(2027, &[]), true),
+            (of_old(2025, &[6]), true),
+            (of_old(2025, &[6, 7]), false),
+            (of_old(2026, &[6]), false),
+        ] {
+            let warnings = Fixture::new(&[&old, &new], &[own + &new.list(&[7])]).warnings();
+            assert_eq!(warnings.contains("another key"), is_warned, "{warnings}");
+            assert!(!warnings.contains("an empty one"), "{warnings}");
+        }
+    }
+
+    #[test]
+    fn the_list_of_a_revoked_later_key_is_warned_of_too() {
+        let root = Ca::new("root");
+        let [old, new] = [1, 2].map(|serial| Ca::until(2040, "issuing", Some((&root, serial))));
+        let lists = [root.list(&[2]), old.list(&[]), new.list(&[7])];
+        let warnings = Fixture::new(&[&root, &old, &new], &lists).warnings();
+        assert!(warnings.contains("another key of CN=issuing"), "{warnings}");
+    }
+
+    #[test]
+    fn an_intermediate_without_its_issuer_is_warned_of_if_there_are_lists() {
+        let root = Ca::new("root");
+        let policy = Ca::until(2040, "policy", Some((&root, 1)));
+        let issuing = Ca::until(2040, "issuing", Some((&policy, 1)));
+        let lists = [&root, &policy, &issuing].map(|ca| ca.list(&[]));
+        let warnings = Fixture::new(&[&root, &issuing], &lists).warnings();
+        assert!(warnings.contains("CN=issuing cannot be revoked"), "{warnings}");
+        assert_eq!(Fixture::new(&[&root, &policy, &issuing], &lists).warnings(), "");
+        assert_eq!(Fixture::new(&[&root, &issuing], &[]).warnings(), "");
+    }
+
+    #[test]
+    fn a_misnamed_list_that_another_one_hides_is_warned_of() {
+        let ca = Ca::new("devices");
+        let lists = [ca.list(&[]), ca.renamed("respelt").list(&[7])];
+        let warnings = Fixture::new(&[&ca], &lists).warnings();
+        assert!(warnings.contains("CN=respelt in 1.crl, line 1 does not apply"), "{warnings}");
+    }
+}
