@@ -14,8 +14,8 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use tidegate_relay::listener::{
-    self, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts, ListCollector,
-    ListError, ListenerLimits, Settings, WorkerSlot, Workers,
+    self, AccessList, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts,
+    ListCollector, ListError, ListenerLimits, Settings, WorkerSlot, Workers,
 };
 use tidegate_relay::relay::{AbuseTracker, ListenerContext, MigratedConnection};
 use tidegate_relay::wills::Wills;
@@ -54,6 +54,8 @@ struct PreparedListener {
     bound: Option<Vec<Arc<TcpListener>>>,
     /// Index among the currently accepting listeners.
     kept: Option<usize>,
+    /// The address lists of its former socket, if the listener has moved.
+    moved_lists: Option<Arc<AccessList>>,
     identity: Option<PreparedTls>,
     /// Empty if the files are known already.
     lists: AddressLists,
@@ -100,6 +102,7 @@ pub(crate) fn prepare(
             })
         };
         let former = kept.map(|kept| &before[kept]).or_else(moved);
+        let moved_lists = former.filter(|_| kept.is_none()).map(|one| Arc::clone(&one.access_list));
         let identity = identity(former, settings).unwrap_or_else(|error| {
             errors.push(error);
             None
@@ -128,6 +131,7 @@ pub(crate) fn prepare(
             settings: settings.clone(),
             bound,
             kept,
+            moved_lists,
             identity,
             lists,
         });
@@ -327,7 +331,11 @@ impl ListenerSet {
                 let sockets = prepared.bound.unwrap_or_default();
                 let addr = address(&sockets, &settings);
                 tracing::info!(listener = %settings.name, %addr, workers = self.worker_slots.len(), "listening");
-                (addr, self.start_accepting(sockets, contexts, &settings))
+                if let Some(access_list) = &prepared.moved_lists {
+                    // Before the first client, because the files may be other ones.
+                    access_list.replace_lists(prepared.lists.clone());
+                }
+                (addr, self.start_accepting(sockets, contexts, &settings, prepared.moved_lists))
             };
             let access_list = Arc::clone(open_listener.limits.access_list());
             access_list.replace_lists(prepared.lists);
@@ -427,17 +435,17 @@ impl ListenerSet {
         sockets: Vec<Arc<TcpListener>>,
         contexts: Vec<Arc<ListenerContext>>,
         settings: &Settings,
+        moved_lists: Option<Arc<AccessList>>,
     ) -> OpenListener {
-        let (connection_limit, banned) =
-            (Arc::clone(&self.connection_limit), Arc::clone(&self.banned));
+        let instance = Arc::clone(&self.connection_limit);
+        let limiter = contexts[0].pool.source_limiter();
+        let limits = match moved_lists {
+            Some(lists) => ListenerLimits::with_access_list(settings, instance, lists, limiter),
+            None => ListenerLimits::new(settings, instance, Arc::clone(&self.banned), limiter),
+        };
         let open = OpenListener {
             sockets,
-            limits: ListenerLimits::new(
-                settings,
-                connection_limit,
-                banned,
-                contexts[0].pool.source_limiter(),
-            ),
+            limits,
             contexts: Arc::new(ArcSwap::from_pointee(contexts)),
             stop: self.stop_accepting.child_token(),
         };

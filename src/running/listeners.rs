@@ -8,7 +8,7 @@ use std::time::Instant;
 use tidegate_relay::listener::{AccessList, Settings};
 use tidegate_runtime::clock::now;
 use tidegate_tier::members::access_control::{AccessDigest, ListenerAccessControl};
-use tidegate_tls::{OnRevoked, ServerSettings, Store};
+use tidegate_tls::{ClientSettings, OnRevoked, ServerSettings, Store};
 use tidegate_wire::network::Network;
 use tokio::sync::watch;
 
@@ -18,21 +18,21 @@ pub(crate) struct ActiveListener {
     /// The actual address, for port 0 in the configuration.
     pub(crate) addr: SocketAddr,
     pub(crate) store: Option<Arc<Store>>,
+    /// Stays with the listener when it is renamed or moved, so all its connections hold this one.
     pub(crate) access_list: Arc<AccessList>,
 }
 
 impl ActiveListener {
     /// Keeps bans and revocation working for the clients of this listener after a reload. `None`: an
-    /// `active` listener goes on in its place.
-    fn retire(&self, active: &[Self]) -> Option<RemovedListener> {
+    /// `active` listener goes on in its place. `before`: the listeners until now.
+    fn retire(&self, before: &[Self], active: &[Self]) -> Option<RemovedListener> {
         let name = &self.settings.name;
-        // A listener that keeps its socket keeps its access list, under any name.
         let next = active.iter().find(|other| Arc::ptr_eq(&other.access_list, &self.access_list));
-        let next = next.or_else(|| active.iter().find(|other| other.settings.name == *name));
+        let namesake = active.iter().find(|other| other.settings.name == *name);
         let mut tls = None;
         if let (Some(store), Some(settings)) = (&self.store, &self.settings.tls) {
-            match next.and_then(|next| next.store.clone()) {
-                Some(successor) if !Arc::ptr_eq(&successor, store) => store.pass_on(successor),
+            match self.heir(store, [namesake, next], before) {
+                Some(heir) if !Arc::ptr_eq(heir, store) => store.pass_on(Arc::clone(heir)),
                 None if settings.clients.on_revoked == OnRevoked::Close => {
                     tls = Some((Arc::downgrade(store), Arc::new(settings.clone())));
                 }
@@ -42,6 +42,33 @@ impl ActiveListener {
         let goes_on = tls.is_none() && next.is_some_and(|next| next.settings.name == *name);
         let access_list = Arc::downgrade(&self.access_list);
         (!goes_on).then(|| RemovedListener { name: name.clone(), at: now(), access_list, tls })
+    }
+
+    /// The store whose revocation lists apply to the connections of `store` from now on. A listener
+    /// that only takes over the name or the port may have other clients, and lists that ignore ours.
+    fn heir<'a>(
+        &self,
+        store: &Arc<Store>,
+        candidates: [Option<&'a Self>; 2],
+        before: &[Self],
+    ) -> Option<&'a Arc<Store>> {
+        let ranked = candidates.into_iter().flatten().filter_map(|other| {
+            let other_store = other.store.as_ref()?;
+            let name = &other.settings.name;
+            let was_another = *name != self.settings.name
+                && before.iter().any(|former| former.settings.name == *name);
+            let rank = [
+                Arc::ptr_eq(other_store, store),
+                other.client_settings() == self.client_settings(),
+                !was_another && other_store.shares_client_ca_with(store),
+            ];
+            rank.contains(&true).then_some((rank, other_store))
+        });
+        ranked.max_by_key(|(rank, _)| *rank).map(|(_, store)| store)
+    }
+
+    fn client_settings(&self) -> Option<&ClientSettings> {
+        self.settings.tls.as_ref().map(|tls| &tls.clients)
     }
 
     fn access_control(&self) -> ListenerAccessControl {
@@ -62,6 +89,14 @@ struct RemovedListener {
     access_list: Weak<AccessList>,
     /// Set if the listener's own revocation lists still close its clients.
     tls: Option<(Weak<Store>, Arc<ServerSettings>)>,
+}
+
+impl RemovedListener {
+    /// The store may also have the clients of earlier listeners, which were passed on to it.
+    fn has_clients(&self) -> bool {
+        self.access_list.strong_count() > 0
+            || self.tls.as_ref().is_some_and(|(store, _)| store.strong_count() > 0)
+    }
 }
 
 /// The address lists for the connections that were accepted under a listener's name.
@@ -96,8 +131,9 @@ impl ListenerTable {
     /// Makes these the accepting listeners.
     pub(crate) fn replace(&self, active: Vec<ActiveListener>) {
         let mut removed = Vec::clone(&self.removed.load());
-        removed.retain(|listener| listener.access_list.strong_count() > 0);
-        removed.extend(self.load().iter().filter_map(|former| former.retire(&active)));
+        removed.retain(RemovedListener::has_clients);
+        let before = self.load_full();
+        removed.extend(before.iter().filter_map(|former| former.retire(&before, &active)));
         self.removed.store(Arc::new(removed));
         self.active.store(Arc::new(active));
         self.announce_change();

@@ -7,6 +7,8 @@ use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const LISTS: &str = "allow_file = 'allow'\ndeny_file = 'deny'";
@@ -136,7 +138,7 @@ async fn login(dialer: &Dialer, client_id: &str) -> Option<Client> {
 
 #[tokio::test]
 async fn a_ban_closes_what_it_counts_whatever_became_of_the_listener() {
-    for change in ["denies", "renamed", "reused", "removed"] {
+    for change in ["denies", "renamed", "reused", "removed", "moved and removed"] {
         let site = Site::start(&[LISTS]).await;
         let mut banned = login(&site.plain(0, "127.7.0.1"), "banned").await.unwrap();
         let mut exempt = login(&site.plain(0, "127.7.0.9"), "exempt").await.unwrap();
@@ -144,6 +146,13 @@ async fn a_ban_closes_what_it_counts_whatever_became_of_the_listener() {
             "renamed" => site.rename_listener().await,
             "reused" => site.reuse_name().await,
             "removed" => site.remove_listener().await,
+            "moved and removed" => {
+                let moved = free_port().to_string();
+                site.edit(&site.tier.mqtt(0).to_string(), &moved);
+                site.run("reload").await;
+                site.edit(&moved, &free_port().to_string());
+                site.rename_listener().await;
+            }
             _ => {
                 site.write("other", "127.7.0.1\n");
                 site.edit("'deny'", "'other'");
@@ -344,6 +353,85 @@ async fn on_revoked_reaches_removed_listeners_and_the_old_process_without_a_comm
         drop(new_process);
     };
     futures_util::future::join_all(["renamed", "reused", "removed", "upgraded"].map(play)).await;
+}
+
+/// The listeners beside the first one of an instance: their ports by their names.
+type ListenerPorts = BTreeMap<&'static str, SocketAddr>;
+
+/// The names of listeners for devices, and of one that requests no certificates.
+const DEVICE_LISTENERS: [&str; 2] = ["a", "b"];
+const PUBLIC_LISTENER: &str = "public";
+
+/// Adds, moves, renames or removes listeners, or lets two swap their ports.
+fn change_listeners(listeners: &mut ListenerPorts, rng: &mut fastrand::Rng) {
+    let mut names = [DEVICE_LISTENERS[0], DEVICE_LISTENERS[1], PUBLIC_LISTENER];
+    rng.shuffle(&mut names);
+    let [name, other, _] = names;
+    let Some(port) = listeners.remove(name) else {
+        listeners.insert(name, free_port());
+        return;
+    };
+    match rng.u8(..4) {
+        0 => listeners.extend([(name, free_port())]),
+        1 => listeners.extend([(other, port)]),
+        2 => {
+            let other_port = listeners.insert(other, port).unwrap_or_else(free_port);
+            listeners.insert(name, other_port);
+        }
+        _ => {}
+    }
+}
+
+impl Site {
+    /// Reloads with these listeners behind the `first` lines of the file.
+    async fn reload_with(&self, first: &str, listeners: &ListenerPorts) {
+        let tables = listeners.iter().map(|(name, port)| {
+            let public = "tls = { cert = 'server', key = 'server' }".to_owned();
+            let tls = if *name == PUBLIC_LISTENER { public } else { closing() };
+            format!("[[listeners]]\nname = '{name}'\nbind = '{port}'\n{tls}\n")
+        });
+        self.write("lb-0.toml", &[first.to_owned(), tables.collect()].concat());
+        self.run("reload").await;
+    }
+
+    async fn login_at(&self, port: SocketAddr, serial: u64, client_id: &str) -> Client {
+        let identity = self.issuing.numbered_client("device", serial);
+        let dialer = Dialer::tls(port, "localhost", self.root.client_config_with(&identity));
+        login(&dialer, client_id).await.unwrap()
+    }
+}
+
+/// Devices connect only now and then, because a later one could keep the watch alive for the others.
+async fn revoke_after_changes_of_listeners(seed: u64) {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let site = Site::start(&[""]).await;
+    let first = std::fs::read_to_string(site.tier.folder().path().join("lb-0.toml")).unwrap();
+    let mut listeners = ListenerPorts::from([(DEVICE_LISTENERS[0], free_port())]);
+    let mut devices = Vec::new();
+    for step in 0..6 {
+        site.reload_with(&first, &listeners).await;
+        let port = DEVICE_LISTENERS.iter().find_map(|name| listeners.get(name));
+        if let Some(port) = port.filter(|_| step == 0 || rng.u8(..5) == 0) {
+            let stolen = site.login_at(*port, 7, &format!("stolen-{step}")).await;
+            devices.push((stolen, site.login_at(*port, 8, &format!("good-{step}")).await));
+        }
+        change_listeners(&mut listeners, &mut rng);
+    }
+    for _ in 0..2 {
+        site.reload_with(&first, &ListenerPorts::new()).await;
+    }
+    site.revoke(&[7]);
+    for (mut stolen, mut good) in devices {
+        stolen.closed().await.unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
+        good.ping().await.unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
+    }
+}
+
+/// `LISTENER_SEED` chooses other sequences.
+#[tokio::test]
+async fn on_revoked_reaches_devices_however_their_listeners_were_moved_renamed_or_removed() {
+    let first = std::env::var("LISTENER_SEED").map_or(0, |seed| seed.parse().unwrap());
+    futures_util::future::join_all((first..first + 4).map(revoke_after_changes_of_listeners)).await;
 }
 
 #[tokio::test]

@@ -235,6 +235,13 @@ impl Store {
         self.current.load().clients.digest
     }
 
+    /// Whether both listeners have a CA of the same key in `client_ca`.
+    pub fn shares_client_ca_with(&self, other: &Self) -> bool {
+        let own = self.current.load();
+        let other = other.current.load();
+        !own.clients.authority_keys().is_disjoint(&other.clients.authority_keys())
+    }
+
     /// The identity whose lists apply to the connections of this listener, under its latest name.
     fn latest(&self) -> Guard<Arc<TlsIdentity>> {
         self.successor.get().map_or_else(|| self.current.load(), |successor| successor.latest())

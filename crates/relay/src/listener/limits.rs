@@ -46,9 +46,23 @@ impl ListenerLimits {
         banned: Arc<BannedAddresses>,
         source_limiter: &Arc<SourceLimiter>,
     ) -> Arc<Self> {
+        let access_list = Arc::new(AccessList::new(banned));
+        if settings.lists.paths().next().is_none() {
+            access_list.replace_lists(AddressLists::default());
+        }
+        Self::with_access_list(settings, instance, access_list, source_limiter)
+    }
+
+    /// The limits of a listener that has moved to another socket, and keeps its address lists.
+    pub fn with_access_list(
+        settings: &Settings,
+        instance: Arc<ConnectionLimit>,
+        access_list: Arc<AccessList>,
+        source_limiter: &Arc<SourceLimiter>,
+    ) -> Arc<Self> {
         let limits = Self {
             instance,
-            access_list: Arc::new(AccessList::new(banned)),
+            access_list,
             connections: AtomicU32::new(0),
             connections_max: AtomicU32::new(UNLIMITED),
             addresses: Mutex::default(),
@@ -58,9 +72,6 @@ impl ListenerLimits {
             settings: ArcSwap::default(),
             is_filter_refused: AtomicBool::new(false),
         };
-        if settings.lists.paths().next().is_none() {
-            limits.access_list.replace_lists(AddressLists::default());
-        }
         limits.configure(settings, source_limiter);
         Arc::new(limits)
     }

@@ -110,6 +110,12 @@ impl ClientVerification {
         found.map(|(_, trust)| trust)
     }
 
+    /// The keys of the CAs for all server names.
+    pub(super) fn authority_keys(&self) -> BTreeSet<&[u8]> {
+        let authorities = self.trusts.iter().flat_map(|(_, trust)| trust.authorities.iter());
+        authorities.map(|facts| &*facts.public_key).collect()
+    }
+
     pub(super) fn authorities(&self) -> usize {
         let trusts = self.trusts.iter();
         trusts.map(|(_, trust)| trust.authorities.len()).sum()
