@@ -31,10 +31,10 @@ pub use api_client::{ApiResponse, Client, ClientError};
 pub use import::{Conversion, convert};
 
 use crate::app;
+use crate::config::memory_source::MemoryObstacle;
 use crate::config::{self, LoadedConfig, System};
 use crate::process::{self, Host};
 use crate::release;
-use crate::running::memory::MemoryObstacle;
 use anyhow::Context as _;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};

@@ -11,6 +11,7 @@ mod duplicate;
 mod environment;
 mod error;
 mod key;
+pub(crate) mod memory_source;
 mod nearest;
 mod parse;
 mod resolve;

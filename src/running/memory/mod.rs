@@ -3,14 +3,12 @@
 //! Above the limit, new clients are refused. [`tidegate_tier::sockets::memory`] decides what happens to the buffers of connected ones.
 
 mod buffers;
-mod source;
 
 pub(crate) use buffers::BufferWatch;
-pub(crate) use source::MemoryObstacle;
 
 use super::active_config::ConfigReceiver;
+use crate::config::memory_source::{MemoryObstacle, MemorySource, read_text};
 use parking_lot::Mutex;
-use source::{MemorySource, read_text};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -164,8 +162,8 @@ fn log_shortage(is_short: bool, used: u64, max: u64) {
 
 #[cfg(test)]
 mod tests {
-    use super::source::tests::reader;
     use super::*;
+    use crate::config::memory_source::tests::reader;
 
     #[test]
     fn memory_is_read_again_before_new_clients_can_have_filled_it() {

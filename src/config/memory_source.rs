@@ -36,7 +36,7 @@ pub(crate) enum MemoryObstacle {
 }
 
 /// A file of the kernel.
-pub(super) fn read_text(path: &Path) -> Option<String> {
+pub(crate) fn read_text(path: &Path) -> Option<String> {
     String::from_utf8(files::read(path, LIST_BYTES_MAX).ok()?).ok()
 }
 
@@ -49,7 +49,7 @@ impl MemoryObstacle {
 
 /// The files of one version of cgroups.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct CgroupFiles {
+pub(crate) struct CgroupFiles {
     root: &'static str,
     limits: &'static [&'static str],
     used: &'static str,
@@ -97,15 +97,15 @@ impl CgroupFiles {
 
 /// Where to read the memory in use, and its limit.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct MemorySource {
+pub(crate) struct MemorySource {
     /// The nearest cgroup with a limit, and its folder. An ancestor would count the memory of other programs. `None`: there is none.
-    pub(super) cgroup: Option<(&'static CgroupFiles, PathBuf)>,
+    pub(crate) cgroup: Option<(&'static CgroupFiles, PathBuf)>,
     /// Bytes; `None`: unknown.
-    pub(super) limit: Option<u64>,
+    pub(crate) limit: Option<u64>,
 }
 
 impl MemorySource {
-    pub(super) fn find(read: impl Fn(&Path) -> Option<String>) -> Self {
+    pub(crate) fn find(read: impl Fn(&Path) -> Option<String>) -> Self {
         let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
         let host = read(Path::new("/proc/meminfo")).and_then(|all| kilobytes(&all, "MemTotal:"));
         let mut lowest = Self { cgroup: None, limit: host };
@@ -123,13 +123,13 @@ impl MemorySource {
         lowest
     }
 
-    pub(super) fn replacement(&self, configured: MemoryMax) -> Option<MemoryObstacle> {
+    pub(crate) fn replacement(&self, configured: MemoryMax) -> Option<MemoryObstacle> {
         let limit = self.limit?;
         let is_never_reached = matches!(configured, MemoryMax::Bytes(bytes) if bytes >= limit);
         is_never_reached.then_some(MemoryObstacle::Replaced { limit })
     }
 
-    pub(super) fn max(&self, configured: MemoryMax) -> Option<u64> {
+    pub(crate) fn max(&self, configured: MemoryMax) -> Option<u64> {
         let share = |percent| self.limit.map(|limit| limit / 100 * u64::from(percent));
         match configured {
             MemoryMax::Any => None,
@@ -139,7 +139,7 @@ impl MemorySource {
         }
     }
 
-    pub(super) fn used(
+    pub(crate) fn used(
         &self,
         connections: u64,
         read: impl Fn(&Path) -> Option<String>,
@@ -158,7 +158,7 @@ impl MemorySource {
     }
 
     /// The part of [`Self::used`] that is socket buffers. Only cgroup v2 counts them towards its limit; elsewhere `tcp_mem` bounds them.
-    pub(super) fn socket_buffers(&self, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    pub(crate) fn socket_buffers(&self, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         let (_, folder) = self.cgroup.as_ref().filter(|(files, _)| **files == V2)?;
         statistic(&read(&folder.join("memory.stat"))?, "sock ")
     }
@@ -175,7 +175,7 @@ fn kilobytes(file: &str, key: &str) -> Option<u64> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// A host of 8 GiB with these files.
