@@ -3,6 +3,7 @@
 //! A parameter instead of `std::env` and `std::fs`, so that tests are hermetic and a reload can be tried on files that
 //! do not exist yet.
 
+use super::memory_source::{MemorySource, read_text};
 use rustix::process::{Resource, getegid, geteuid, getgroups, getrlimit};
 use std::fs::Metadata;
 use std::io;
@@ -13,6 +14,9 @@ use std::time::SystemTime;
 use tidegate_runtime::files::{self, FILE_BYTES_MAX, LIST_BYTES_MAX, too_large};
 use tidegate_tls as tls;
 
+/// While a file of revocation lists is decoded, it takes up to this many times its size.
+const CRL_MEMORY_FACTOR: u64 = 5;
+
 /// Everything outside of the configuration file that its meaning depends on.
 pub trait Environment {
     /// The value of an environment variable; `None` when it is not set or not UTF-8.
@@ -21,9 +25,14 @@ pub trait Environment {
     /// The content of a file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
 
-    /// The content of a list of addresses, or of revoked certificates, which may be long.
+    /// The content of a list of addresses, which may be long.
     fn read_long(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.read(path)
+    }
+
+    /// The content of a file of revocation lists, unless the memory is too short to decode it.
+    fn read_crl(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.read_long(path)
     }
 
     /// The paths in a folder, in any order.
@@ -72,7 +81,7 @@ pub(crate) static PARSED_CRLS: tls::ParsedCrls = tls::ParsedCrls::new();
 
 /// Access to certificate files through an environment.
 pub fn files(env: &dyn Environment) -> tls::TlsFiles<'_> {
-    let read_long = |path: &Path| env.read_long(path);
+    let read_long = |path: &Path| env.read_crl(path);
     let systems_cas = env.variable("SSL_CERT_FILE");
     let systems_cas = systems_cas.filter(|path| !path.is_empty());
     tls::TlsFiles::new(|path| env.read(path), read_long, |folder| env.list(folder))
@@ -94,6 +103,27 @@ fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     files::read(path, bytes_max)
 }
 
+/// Refuses a file of revocation lists that would get the process killed, with all its clients.
+/// `read` reads the files of the kernel.
+fn check_room_for_crl(file_bytes: u64, read: impl Fn(&Path) -> Option<String>) -> io::Result<()> {
+    // A short list must get through also in a storm, and a very long one has its own error.
+    if !(FILE_BYTES_MAX..=LIST_BYTES_MAX).contains(&file_bytes) {
+        return Ok(());
+    }
+    let needed = file_bytes * CRL_MEMORY_FACTOR;
+    match MemorySource::find(&read).room(&read) {
+        Some(room) if room < needed => Err(io::Error::new(
+            io::ErrorKind::OutOfMemory,
+            format!(
+                "loading it takes {} MiB of memory, and only {} MiB are left below the limit of this host or its cgroup",
+                needed.div_ceil(1 << 20),
+                room >> 20
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// The real environment of this process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct System;
@@ -109,6 +139,11 @@ impl Environment for System {
 
     fn read_long(&self, path: &Path) -> io::Result<Vec<u8>> {
         read(path, LIST_BYTES_MAX)
+    }
+
+    fn read_crl(&self, path: &Path) -> io::Result<Vec<u8>> {
+        check_room_for_crl(std::fs::metadata(path)?.len(), read_text)?;
+        self.read_long(path)
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
@@ -221,5 +256,22 @@ mod tests {
         {
             assert_eq!(System.is_own_address(ip.parse().unwrap()), expected, "{ip}");
         }
+    }
+
+    #[test]
+    fn a_long_revocation_list_is_refused_if_the_cgroup_has_no_room_for_it() {
+        let check = |file_bytes, used: u64| {
+            let used = (used << 20).to_string();
+            let files = [
+                ("/proc/self/cgroup", "0::/\n"),
+                ("/sys/fs/cgroup/memory.max", "134217728\n"),
+                ("/sys/fs/cgroup/memory.current", &used),
+            ];
+            check_room_for_crl(file_bytes, crate::config::memory_source::tests::reader(&files))
+        };
+        check(20 << 20, 28).unwrap();
+        check(100_000, 128).unwrap();
+        let message = check(20 << 20, 29).unwrap_err().to_string();
+        assert!(message.contains("takes 100 MiB of memory, and only 99 MiB"), "{message}");
     }
 }

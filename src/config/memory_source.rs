@@ -157,6 +157,11 @@ impl MemorySource {
         Some(caches.chain([free_slab]).fold(used, u64::saturating_sub))
     }
 
+    /// The bytes that are left until the kernel kills the process. `None`: unknown.
+    pub(crate) fn room(&self, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+        Some(self.limit?.saturating_sub(self.used(0, read)?))
+    }
+
     /// The part of [`Self::used`] that is socket buffers. Only cgroup v2 counts them towards its limit; elsewhere `tcp_mem` bounds them.
     pub(crate) fn socket_buffers(&self, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         let (_, folder) = self.cgroup.as_ref().filter(|(files, _)| **files == V2)?;

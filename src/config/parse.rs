@@ -132,9 +132,9 @@ pub(super) fn readable_file(value: &ConfigValue<'_>) -> Option<PathBuf> {
 }
 
 /// The path of a readable list, relative to the folder of the configuration file. A list may be
-/// longer than other files.
-pub(super) fn readable_list(value: &ConfigValue<'_>) -> Option<PathBuf> {
-    read_with(value, |env, path| env.read_long(path)).map(|(path, _)| path)
+/// The path of a file of revocation lists that can be read. It may be long.
+pub(super) fn readable_crl(value: &ConfigValue<'_>) -> Option<PathBuf> {
+    read_with(value, |env, path| env.read_crl(path)).map(|(path, _)| path)
 }
 
 /// The path of a readable file that other users should not read. Warns if they can.
