@@ -288,7 +288,7 @@ fn files_are_read_with_a_limit() {
         // It opens a folder.
         "src/process/handover/socket_path.rs",
         // It reads the last byte of a regular file.
-        "src/process/watch/certificates.rs",
+        "src/process/watch/certificates_lists_tokens.rs",
     ];
     let mut files = Vec::new();
     for folder in SOURCES {

@@ -5,7 +5,7 @@
 //! owner. Results are only applied while [`FileWatch::run`] is polled, because a reload must
 //! not overwrite them with what it has read earlier. It takes the address lists from here.
 
-use super::certificates::{FileOwner, FileOwners, FileUpdate, why_not_loaded};
+use super::certificates_lists_tokens::{FileOwner, FileOwners, FileUpdate, why_not_loaded};
 use super::settled::FileState;
 use crate::admin::SharedSettings;
 use crate::running::listeners::ActiveListeners;

@@ -24,6 +24,9 @@ use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::secret::Secret;
 use tidegate_tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
 
+/// Operators filter the log by this released target.
+const LOG_TARGET: &str = "tidegate::process::watch::certificates";
+
 /// A file is read when it has not changed for this long.
 const QUIET: Duration = Duration::from_millis(300);
 
@@ -156,7 +159,7 @@ impl FileOwner {
                 FileUpdate::Certificates(renewal),
             ) => renew(store, *renewal),
             (Self::List(access_list, which, _), FileUpdate::List(Some(addresses))) => {
-                tracing::info!(whose, ranges = addresses.ranges(), "address list read");
+                tracing::info!(target: LOG_TARGET, whose, ranges = addresses.ranges(), "address list read");
                 access_list.replace_list(*which, addresses);
                 true
             }
@@ -205,7 +208,7 @@ impl FileOwner {
 
     /// Reports a check that does not return. Returns the number of mistakes before that.
     pub(super) fn report_hang(&self, whose: &str) -> usize {
-        tracing::error!(
+        tracing::error!(target: LOG_TARGET,
             whose,
             "cannot read changed files: the file system hangs; the previous contents stay in use"
         );
@@ -246,7 +249,7 @@ fn check_pool(whose: &str, state: FileState, outbound: &OutboundTls) -> FileStat
     state.check(whose, outbound.files(), quiet, |_| match outbound.renew(&files(&System)) {
         Ok(false) => Vec::new(),
         Ok(true) => {
-            tracing::info!(whose, "certificates for brokers read");
+            tracing::info!(target: LOG_TARGET, whose, "certificates for brokers read");
             Vec::new()
         }
         Err(mistakes) => describe(&mistakes),
@@ -308,7 +311,7 @@ fn replace_token(whose: &str, admin: &SharedSettings, field: TokenField, secret:
     if let Some(token) = field(&mut settings) {
         token.secret = secret;
         admin.store(Arc::new(settings));
-        tracing::info!(whose, "token read");
+        tracing::info!(target: LOG_TARGET, whose, "token read");
     }
 }
 
@@ -334,7 +337,7 @@ fn renew(store: &Store, renewal: IdentityRenewal) -> bool {
     let differs = prepared.is_some();
     if let Some(prepared) = prepared {
         for warning in renewal.warnings {
-            tracing::warn!(listener = store.name(), %warning, "certificate warning");
+            tracing::warn!(target: LOG_TARGET, listener = store.name(), %warning, "certificate warning");
         }
         store.commit(prepared);
         log_certificates(&store.contents());
