@@ -273,7 +273,7 @@ fn fault_problem(whose: &str, fault: FileFault) -> Problem {
         FileFault::EmptiedDenyFile => (
             ProblemCause::DenyFileEmpty,
             format!("{whose} has become empty, and refuses nobody"),
-            "restore the file, or confirm the change with `tidegate reload`",
+            "restore the file, or confirm the change with `tidegate reload --all`",
         ),
     };
     Problem::new(cause, Severity::Warn, text, advice).about([whose])
