@@ -18,7 +18,7 @@ use std::iter::{once, repeat};
 
 const VERSION_3: &[u8] = &[0xa0, 3, 0x02, 1, 2];
 
-/// The same CAs twice, in the same order.
+/// The trusted CAs in two spellings of their names, both in the same order.
 #[derive(Debug)]
 pub(super) struct Anchors {
     written: RootCertStore,

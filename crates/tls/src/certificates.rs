@@ -1,7 +1,7 @@
 //! The certificates of a listener, and which one a client gets.
 //!
-//! It depends on the server name: the certificate of that name, of the wildcard above it, or the first one of the listener. No client is
-//! refused for its name, because many devices send whatever address they were configured with. Of several certificates, a client gets one
+//! The choice depends on the server name: the certificate of that name, of the wildcard above it, or the first one of the listener. No client
+//! is refused for its name, because many devices send whatever address they were configured with. Of several certificates, a client gets one
 //! that it can verify and that is valid now, ECDSA before RSA, which makes a handshake four times as expensive, then the last to expire.
 
 use super::files::pair::CertificatePair;

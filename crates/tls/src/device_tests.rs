@@ -18,7 +18,7 @@ fn store(settings: &ServerSettings, authority: &Ca) -> Store {
     Store::load("mqtts", settings, &folder.files()).unwrap()
 }
 
-/// Its tickets are not valid at a [`store`].
+/// A listener whose tickets are not valid at a [`store`].
 fn other_balancer() -> Store {
     Store::load("other", &settings(), &MemoryFolder::with(&pair()).files()).unwrap()
 }

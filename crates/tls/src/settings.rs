@@ -35,7 +35,7 @@ pub struct ServerSettings {
 /// A certificate with its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PairSettings {
-    /// Its configuration key in `[listeners.tls]`: `certificates[1]`, `cert_dir`; empty for `cert` and `key` themselves.
+    /// The pair's configuration key in `[listeners.tls]`: `certificates[1]`, `cert_dir`; empty for `cert` and `key` themselves.
     pub config_key: String,
     /// `cert`: PEM file, leaf first. `config` has resolved relative paths against the folder of the configuration file.
     pub cert: PathBuf,
@@ -78,7 +78,7 @@ pub struct ClientSettings {
 pub enum OnRevoked {
     /// The client stays connected, and is refused at its next handshake.
     Keep,
-    /// Its connection is closed.
+    /// The client's connection is closed.
     Close,
 }
 

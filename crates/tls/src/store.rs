@@ -34,7 +34,7 @@ pub struct Store {
     mistake_count: AtomicUsize,
     /// See [`Store::take_new_lists`].
     has_new_lists: AtomicBool,
-    /// The same listener under its new name.
+    /// The store of the listener that has taken over this one's connections.
     successor: OnceLock<Arc<Self>>,
 }
 

@@ -117,7 +117,7 @@ impl Ca {
         }
     }
 
-    /// The same key and certificate, with another name in what it signs.
+    /// A copy of this CA, with another name in what it signs.
     pub(super) fn renamed(&self, name: impl Into<DnValue>) -> Self {
         let key = KeyPair::try_from(self.issuer.key().serialize_der()).unwrap();
         Self {
@@ -275,7 +275,7 @@ pub(super) fn edited(
     whole
 }
 
-/// The same without extensions, and a certificate thus without its version: X.509 v1.
+/// A certificate or list without its extensions. A certificate also loses its version: X.509 v1.
 pub(super) fn without_extensions(signed: &[u8], key: &KeyPair) -> Vec<u8> {
     let is_numbered = |field: &[u8]| field[0] & 0xc0 == 0x80;
     edited(signed, key, |_, field| if is_numbered(field) { Vec::new() } else { field.to_vec() })
@@ -342,7 +342,7 @@ pub(super) fn settings() -> ServerSettings {
     }
 }
 
-/// The same, with client certificates verified against this CA.
+/// The [`settings`], with client certificates verified against this CA.
 pub(super) fn with_client_ca(path: &str, auth: ClientAuth) -> ServerSettings {
     ServerSettings {
         clients: ClientSettings { ca: Some(path.into()), auth, ..settings().clients },

@@ -30,7 +30,8 @@ const LOG_TARGET: &str = "tidegate::process::watch::certificates";
 /// A file is read when it has not changed for this long.
 const QUIET: Duration = Duration::from_millis(300);
 
-/// The same for an address list, and for one without a final line feed. Any part of a list is valid: "10.0.0.0/2" may be cut off.
+/// How long an address list has to stay unchanged, and one without a final line feed. Any part of a
+/// list is valid: "10.0.0.0/2" may be cut off.
 const QUIET_LIST: Duration = Duration::from_secs(2);
 const QUIET_INCOMPLETE_LIST: Duration = Duration::from_secs(10);
 

@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub(crate) struct ClientTrust {
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     pub(crate) fingerprint: Fingerprint,
-    /// Its CAs as they were read; none if no certificate is requested.
+    /// The certificates of `client_ca` as they were read; none if no certificate is requested.
     pub(crate) authorities: Arc<[CertificateFacts]>,
     pub(crate) expiry: SessionExpiry,
     pub(crate) cas_without_list: Vec<CasWithoutList>,

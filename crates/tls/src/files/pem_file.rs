@@ -252,7 +252,7 @@ pub(crate) struct ExpectedContent {
     pub(crate) from_pkcs12: &'static str,
     /// Other certificates are verified against it, so its restrictions must not be lost.
     pub(crate) is_trust_anchor: bool,
-    /// It grows with the number of clients.
+    /// The file grows with the number of clients.
     pub(crate) is_long: bool,
 }
 
