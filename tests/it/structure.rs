@@ -33,7 +33,7 @@ const LAYERS: [&[&str]; 12] = [
 
 /// Parts of a folder that import each other, because together they implement one type or one parser. No other cycle is allowed, and these
 /// may only shrink.
-const CYCLES: [(&str, &[&str]); 10] = [
+const CYCLES: [(&str, &[&str]); 9] = [
     ("cli::output", &["cell", "clients"]),
     ("closing", &["closer", "level", "removed_pool", "selection"]),
     ("config", &["context", "key", "parse", "resolve", "table", "value"]),
@@ -43,7 +43,6 @@ const CYCLES: [(&str, &[&str]); 10] = [
         "pool",
         &["actor", "claims", "fallback", "handle", "late_answers", "settings", "slot", "turns"],
     ),
-    ("relay", &["context", "forward", "guard", "migration", "registry"]),
     ("relay::connect", &["attempt", "comeback", "search"]),
     ("relay::forward", &["direction", "gate"]),
     ("wills", &["expiry", "handle", "held", "members", "sealed"]),

@@ -1,19 +1,17 @@
 //! What a connection owns from accept to close: its entry in the registry and its counts. Every end is counted and logged here.
 
 use super::access_log;
+use super::buffered::{BufferCharge, BufferedBytes};
 use super::busiest::{EndedConnection, WINDOW};
 use super::connection::Connection;
 use super::connection_view::CloseRecord;
 use super::context::ListenerContext;
 use super::details::ConnectionOrigin;
 use super::end::{ConnectionEnd, ProxyHeaderTimeout, panicked};
-use super::forward::buffered::{BufferCharge, BufferedBytes};
-use super::forward::direction::DisconnectHint;
-use super::forward::idle::{IdleTimeouts, NO_TIMEOUT, ZERO_TIMEOUT};
-use super::forward::position::RelayPosition;
-use super::forward::stream::Stream;
 use super::identity::NameField;
+use super::idle::{IdleTimeouts, NO_TIMEOUT, ZERO_TIMEOUT};
 use super::migration::{ConnectionState, FramedSides, MigratedConnection};
+use super::position::{DisconnectHint, RelayPosition};
 use super::settings::AccessLog;
 use super::worker_clock::WorkerClock;
 use crate::reactor::Side;
@@ -26,6 +24,7 @@ use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::error_chain::Chain;
 use tidegate_tier::admission::violations::TargetPool;
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tls::TlsState;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
@@ -319,9 +318,9 @@ impl ConnectionGuard {
     }
 
     /// Checks the client's certificate against the current revocation lists, if that was requested.
-    pub(super) fn serve_recheck(&self, client: &Stream) {
+    pub(super) fn serve_recheck(&self, client: Option<&TlsState>) {
         self.connection.serve_recheck(|| {
-            let tls = self.context.tls.as_ref().zip(client.tls());
+            let tls = self.context.tls.as_ref().zip(client);
             tls.is_some_and(|(store, tls)| store.closes(tls))
         });
     }

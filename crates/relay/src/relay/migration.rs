@@ -6,9 +6,8 @@
 
 use super::admission::CountedSource;
 use super::details::Details;
-use super::forward::direction::DisconnectHint;
-use super::forward::idle::IdleTimeouts;
-use super::forward::position::{FramingPosition, RelayPosition};
+use super::idle::IdleTimeouts;
+use super::position::{DisconnectHint, FramingPosition, RelayPosition};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;

@@ -3,7 +3,8 @@
 //! Reading order: `session` is the state machine of a connection. `connect` takes the client from accept to CONNACK, `forward` copies bytes
 //! until the end. `event_loop` polls the sessions of a worker, and `inbox` brings it new ones. `guard` owns what a
 //! connection holds and counts and logs its end; `connection` and `details` are what other threads see, `registry` lists those of a worker,
-//! `migration` moves one to another process.
+//! `migration` moves one to another process. `idle`, `buffered` and `position` have what these share with `forward`: idle timeouts, the
+//! limit on buffered bytes, and the position within packets.
 //!
 //! Invariants: a connection is one state machine. While idle it holds nothing but its struct. Every end has one
 //! [`CloseReason`](tidegate_runtime::close_reason::CloseReason), counted and logged in `guard::ConnectionGuard` only.
@@ -11,6 +12,7 @@
 mod abuse_tracker;
 mod access_log;
 mod admission;
+mod buffered;
 pub mod busiest;
 mod connect;
 mod connection;
@@ -23,11 +25,13 @@ mod forward;
 mod guard;
 mod host_watch;
 mod identity;
+mod idle;
 mod inbox;
 mod keepalive_pacer;
 mod kernel;
 mod memory_pressure;
 mod migration;
+mod position;
 pub mod refusals;
 mod registry;
 mod session;
@@ -40,6 +44,7 @@ mod worker_clock;
 
 pub use abuse_tracker::AbuseTracker;
 pub use admission::{Admission, CountedSource, NameLimitExceeded};
+pub use buffered::BufferBudget;
 pub use connect::dialer::{
     AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
 };
@@ -48,13 +53,12 @@ pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
 pub use context::{LEGACY_RULE, ListenerContext, SniRoutes, ZoneContexts};
 pub use details::{ConnectionOrigin, FailedAttempt};
 pub use event_loop::EventLoop;
-pub use forward::buffered::BufferBudget;
-pub use forward::position::POSITION_LAYOUT;
 pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, WorkerInbox};
 pub use kernel::bound_unsent;
 pub use kernel::keepalive::{disable_keep_alive, keep_alive};
 pub use memory_pressure::{HoldingConnection, MemoryPressure};
 pub use migration::{ConnectionState, MigratedConnection, Sockets};
+pub use position::POSITION_LAYOUT;
 pub use registry::{ConnectionRegistry, MigrationSink};
 pub use settings::{
     AccessLog, ForwardedSettings, IdleRule, MqttRules, Settings, WebSocketSettings, WithoutBroker,

@@ -1,10 +1,10 @@
 //! The connections of one worker, for the rest of the process to list and close.
 
+use super::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQueue};
 use super::connection::Connection;
 use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView, ViewTime};
 use super::details::ConnectionOrigin;
-use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQueue};
-use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
+use super::idle::{self, IdleWatch, NO_TIMEOUT};
 use super::keepalive_pacer::KeepalivePacer;
 use super::kernel::info::KernelSupport;
 use super::memory_pressure::WorkerPressure;

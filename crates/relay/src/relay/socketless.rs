@@ -1,6 +1,7 @@
 //! A connection without sockets, for the simulation. It is in a real registry, and runs the relay's search for a broker and its steps
 //! towards the holds.
 
+use super::buffered::BufferCharge;
 use super::connect::comeback::ComebackState;
 use super::connect::dialer::{BrokerVerdict, ClientEnd, Dialer, FoundBroker};
 use super::connect::pending_client::route_key;
@@ -9,7 +10,6 @@ use super::connect::search::BrokerSearch;
 use super::connect::searching_client::SearchingClient;
 use super::connection::Connection;
 use super::details::ConnectionOrigin;
-use super::forward::buffered::BufferCharge;
 use super::forward::layers::TransportLayers;
 use super::registry::ConnectionRegistry;
 use super::settings::Settings;

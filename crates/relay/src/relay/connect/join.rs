@@ -7,12 +7,12 @@ use super::search::BrokerSearch;
 use super::searching_client::SearchingClient;
 use super::sockets::{SocketDialer, SocketLink};
 use crate::relay::end::ConnectionEnd;
-use crate::relay::forward::direction::DisconnectHint;
+use crate::relay::forward::JoinedStreams;
 use crate::relay::forward::packets::PacketLimiter;
-use crate::relay::forward::position::Boundaries;
 use crate::relay::forward::stream::Stream;
-use crate::relay::forward::{JoinedStreams, idle};
 use crate::relay::guard::ConnectionGuard;
+use crate::relay::idle;
+use crate::relay::position::{Boundaries, DisconnectHint};
 use crate::relay::settings::WithoutBroker;
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -99,7 +99,7 @@ async fn read_until_end(
 ) -> ClientEnd {
     poll_fn(|task| {
         // A client may wait here for seconds, and be revoked meanwhile.
-        guard.serve_recheck(stream);
+        guard.serve_recheck(stream.tls());
         while let Some(connect_info) = connect_info
             && leftover.len() < LEFTOVER_BYTES_MAX
         {

@@ -3,10 +3,11 @@
 //! A device may sleep, and a subscriber may read very slowly, for as long as its keep-alive allows. So the defaults of `tcp_keepalive` and
 //! `slow_timeout` close no client before that has run out. Values that the operator has set apply as they are.
 
-use super::{Relay, idle};
+use super::Relay;
 use crate::reactor::Side;
 use crate::relay::admission::Admission;
 use crate::relay::end::ConnectionEnd;
+use crate::relay::idle;
 use crate::relay::kernel::info::{SocketMemory, is_retransmitting};
 use crate::relay::kernel::keepalive::{ProbeStarter, TcpKeepalive, clear_long_user_timeout};
 use crate::relay::kernel::reset_on_close;

@@ -7,10 +7,11 @@ use super::bulk::BulkDetector;
 use super::gate::PacketGate;
 use super::kernel_buffers::KernelBuffers;
 use super::packets::PacketLimiter;
-use super::pipe::{self, SpliceOutcome};
+use super::pipe::SpliceOutcome;
 use super::stream::{ReadOutcome, Stream};
+use crate::relay::buffered::PIPE_CAPACITY;
 use crate::relay::guard::ConnectionGuard;
-use serde::{Deserialize, Serialize};
+use crate::relay::position::DisconnectHint;
 use std::io;
 use std::task::{Poll, ready};
 use tidegate_runtime::close_reason::CloseReason;
@@ -409,7 +410,7 @@ impl Direction {
             return 0;
         }
         let unchecked = env.packets.as_ref().filter(|_| path == RelayPath::ToBroker);
-        let unchecked = unchecked.map_or(pipe::CAPACITY, |packets| packets.spliceable());
+        let unchecked = unchecked.map_or(PIPE_CAPACITY, |packets| packets.spliceable());
         let rest = if self.is_followed() { self.position.body_left() } else { u32::MAX };
         unchecked.min(rest as usize)
     }
@@ -520,30 +521,6 @@ impl RelayPath {
         match self {
             Self::ToBroker => CloseReason::EndpointError,
             Self::ToClient => CloseReason::ClientError,
-        }
-    }
-}
-
-/// What the client's last read ended with, as far as that shows without following packets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum DisconnectHint {
-    #[default]
-    Anything,
-    /// A DISCONNECT, or a payload that looks like one.
-    MaybeDisconnect,
-    /// A DISCONNECT and nothing else.
-    Disconnect,
-}
-
-impl DisconnectHint {
-    /// Runs for every message, so it only compares two bytes.
-    pub(crate) fn of(read: &[u8]) -> Self {
-        match read {
-            [0xe0, 0] => Self::Disconnect,
-            [.., 0xe0, 0] => Self::MaybeDisconnect,
-            // MQTT 5.0 §3.14: with a reason code and properties.
-            [0xe0, length, rest @ ..] if usize::from(*length) == rest.len() => Self::Disconnect,
-            _ => Self::Anything,
         }
     }
 }

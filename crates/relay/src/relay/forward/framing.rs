@@ -1,7 +1,7 @@
 //! The WebSocket frames of one side, with close frames, pings and metrics.
 
-use super::position::FramingPosition;
 use crate::relay::context::ListenerContext;
+use crate::relay::position::FramingPosition;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;

@@ -15,11 +15,11 @@
 use super::Relay;
 use super::direction::{BrokerGoodbye, RelayPath};
 use super::gate::PacketGate;
-use super::position::Boundaries;
 use crate::relay::admission::Admission;
 use crate::relay::connection::Connection;
 use crate::relay::details::{ConnectionOrigin, Details};
 use crate::relay::identity::NameField;
+use crate::relay::position::Boundaries;
 use crate::relay::worker_clock::WorkerClock;
 use crate::wills::{self, HeldConnection, HeldSocket, HoldTicket, LostMessages, Wills};
 use std::sync::Arc;

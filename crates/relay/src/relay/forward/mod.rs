@@ -6,40 +6,35 @@
 //! kernel send a reset, which can overtake the last bytes. The same applies when tidegate ends the
 //! connection, as in a drain.
 
-pub(super) mod buffered;
 mod bulk;
 mod dead_peers;
-pub(super) mod direction;
+mod direction;
 pub(super) mod framing;
 mod gate;
 pub(super) mod goodbye;
-pub(super) mod idle;
 mod kernel_buffers;
 pub(super) mod layers;
 pub(super) mod packets;
 mod phase;
 pub(super) mod pipe;
-pub(super) mod position;
 pub(super) mod send_buffer;
 pub(super) mod stream;
 
 use super::admission::Admission;
+use super::buffered::BufferedBytes;
 use super::connection::Connection;
 use super::end::{ConnectionEnd, panicked};
 use super::guard::ConnectionGuard;
+use super::idle::IdleTimeouts;
 use super::kernel::info::TransferInfo;
 use super::kernel::reset_on_close;
 use super::migration::{MigratedConnection, Sockets};
-use buffered::BufferedBytes;
+use super::position::{Boundaries, DisconnectHint, RelayPosition};
 use dead_peers::DeadPeerWatch;
-use direction::{
-    BrokerGoodbye, Direction, DirectionEvent, DisconnectHint, EndConditions, ForwardEnv, RelayPath,
-};
+use direction::{BrokerGoodbye, Direction, DirectionEvent, EndConditions, ForwardEnv, RelayPath};
 use goodbye::Leaving;
-use idle::IdleTimeouts;
 use packets::PacketLimiter;
 use phase::Phase;
-use position::{Boundaries, RelayPosition};
 use std::io;
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -475,7 +470,7 @@ impl Relay {
                 _ => reason.into(),
             });
         }
-        self.guard.serve_recheck(&self.client);
+        self.guard.serve_recheck(self.client.tls());
         if self.guard.connection.take_host_request() {
             self.serve_host_watch();
         }

@@ -3,9 +3,9 @@
 //! Every read is checked before it is forwarded, and nothing is held back. A client that sends too much is not read for a while. One that
 //! violates a rule is disconnected, with the reason if its protocol allows that. Connections without limits do not have this state.
 
-use super::position::LimiterPosition;
 use crate::reactor::waker::Timer;
 use crate::relay::guard::ConnectionGuard;
+use crate::relay::position::LimiterPosition;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use tidegate_wire::mqtt::Version;

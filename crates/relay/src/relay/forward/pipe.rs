@@ -4,6 +4,7 @@
 //! well, and a pipe needs two file descriptors. So a direction gets a pipe after some full reads in a row, and returns it when its source
 //! has nothing more. A worker has only a few; without one a direction keeps copying.
 
+use crate::relay::buffered::PIPE_CAPACITY;
 use crate::relay::socket::Socket;
 use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
@@ -13,16 +14,6 @@ use std::os::fd::OwnedFd;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// Capacity of a pipe, and the most that it buffers for a slow peer. With 256 KiB it takes 60 % more CPU time. Without privileges the
-/// kernel allows this size (`fs.pipe-max-size`) for 64 pipes per user (`fs.pipe-user-pages-soft`); further ones are not worth their system
-/// calls.
-pub(crate) const CAPACITY: usize = 1024 * 1024;
-
-/// Pipes of an instance, lent or not. Their descriptors are among the 256 that `max_connections` leaves for other purposes.
-pub(crate) const PIPES_MAX: usize = 64;
-
-pub(crate) const WORKER_PIPES_MAX: usize = 16;
 
 #[derive(Default)]
 struct PipeCache {
@@ -133,7 +124,7 @@ impl Pipe {
             return Poll::Pending;
         };
         let moved = ready!(source.poll_source(|from| {
-            let length = bytes_max.min(CAPACITY);
+            let length = bytes_max.min(PIPE_CAPACITY);
             match splice(from, None, write_end, None, length, flags()) {
                 // The end, or something that only a read can take.
                 Ok(0) => Ok(SpliceOutcome::Unknown),
@@ -182,7 +173,7 @@ const fn is_permanent(error: Errno) -> bool {
 
 fn open() -> Result<(OwnedFd, OwnedFd), Errno> {
     let ends = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
-    fcntl_setpipe_size(&ends.1, CAPACITY)?;
+    fcntl_setpipe_size(&ends.1, PIPE_CAPACITY)?;
     Ok(ends)
 }
 

@@ -3,11 +3,11 @@
 use super::framing::{Framing, FramingEnd};
 use super::layers::TransportLayers;
 use super::pipe::SpliceOutcome;
-use super::position::FramingPosition;
 use super::send_buffer::SendBuffer;
 use crate::relay::kernel::info::PeerClose;
 use crate::relay::kernel::keepalive::{TcpKeepalive, clear_user_timeout};
 use crate::relay::kernel::{acknowledge, send_room};
+use crate::relay::position::FramingPosition;
 use crate::relay::socket::Socket;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use std::future::poll_fn;

@@ -3,11 +3,20 @@
 //! One connection buffers at most one read per side, or one of the few pipes. `buffers_max` limits the sum over thousands of them: above
 //! it, the connections whose peers have not read anything for longest are closed.
 
-use super::pipe;
-use crate::relay::memory_pressure::MemoryPressure;
+use super::memory_pressure::MemoryPressure;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// Capacity of a pipe, and the most that it buffers for a slow peer. With 256 KiB it takes 60 % more CPU time. Without privileges the
+/// kernel allows this size (`fs.pipe-max-size`) for 64 pipes per user (`fs.pipe-user-pages-soft`); further ones are not worth their system
+/// calls.
+pub(crate) const PIPE_CAPACITY: usize = 1024 * 1024;
+
+/// Pipes of an instance, lent or not. Their descriptors are among the 256 that `max_connections` leaves for other purposes.
+const PIPES_MAX: usize = 64;
+
+const WORKER_PIPES_MAX: usize = 16;
 
 /// What all workers of an instance buffer for slow peers.
 #[derive(Debug)]
@@ -55,10 +64,10 @@ impl BufferBudget {
 
     /// How many pipes a worker may lend. None while half of the limit is in use, because a pipe buffers much for a slow peer.
     pub(crate) fn pipes(&self) -> usize {
-        if self.held() + pipe::CAPACITY > self.max() / 2 {
+        if self.held() + PIPE_CAPACITY > self.max() / 2 {
             return 0;
         }
-        (pipe::PIPES_MAX / self.workers).clamp(1, pipe::WORKER_PIPES_MAX)
+        (PIPES_MAX / self.workers).clamp(1, WORKER_PIPES_MAX)
     }
 
     /// Whether reads may be large. A kernel that is short of memory takes less than it has reported room for, and the rest is then up to four
@@ -195,7 +204,7 @@ impl SlowQueue {
 
 #[cfg(test)]
 mod tests {
-    use crate::relay::forward::buffered::*;
+    use crate::relay::buffered::*;
 
     fn fixture(max: usize, workers: usize) -> (Arc<BufferBudget>, SlowQueue) {
         let budget = Arc::new(BufferBudget::new(max, workers));
@@ -267,7 +276,7 @@ mod tests {
     #[test]
     fn pipes_are_few_and_none_when_half_of_the_limit_is_in_use() {
         let (budget, mut slow) = fixture(64 << 20, 1);
-        assert_eq!(budget.pipes(), pipe::WORKER_PIPES_MAX);
+        assert_eq!(budget.pipes(), WORKER_PIPES_MAX);
         slow.charge(1, &mut BufferCharge::default(), buffered(32 << 20, 1), 0);
         assert_eq!(budget.pipes(), 0);
         assert_eq!(BufferBudget::new(64 << 20, 8).pipes(), 8);

@@ -78,3 +78,27 @@ pub(crate) struct Boundaries {
     pub(crate) client: Option<Framer>,
     pub(crate) broker: Option<Framer>,
 }
+
+/// What the client's last read ended with, as far as that shows without following packets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum DisconnectHint {
+    #[default]
+    Anything,
+    /// A DISCONNECT, or a payload that looks like one.
+    MaybeDisconnect,
+    /// A DISCONNECT and nothing else.
+    Disconnect,
+}
+
+impl DisconnectHint {
+    /// Runs for every message, so it only compares two bytes.
+    pub(crate) fn of(read: &[u8]) -> Self {
+        match read {
+            [0xe0, 0] => Self::Disconnect,
+            [.., 0xe0, 0] => Self::MaybeDisconnect,
+            // MQTT 5.0 §3.14: with a reason code and properties.
+            [0xe0, length, rest @ ..] if usize::from(*length) == rest.len() => Self::Disconnect,
+            _ => Self::Anything,
+        }
+    }
+}

@@ -3,7 +3,7 @@
 //! There is no timer per connection: each message would have to move it, and it would take 120 bytes. Instead a connection is checked at
 //! the earliest time at which it could be idle. If it has been active since, the next check is as much later.
 
-use crate::relay::settings::{IdleRule, Settings};
+use super::settings::{IdleRule, Settings};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -173,7 +173,7 @@ fn probe_after(settings: &Settings, timeout: Option<Duration>) -> Option<Duratio
 
 #[cfg(test)]
 mod tests {
-    use crate::relay::forward::idle::*;
+    use crate::relay::idle::*;
 
     #[test]
     fn connections_are_due_in_the_order_of_their_checks() {
