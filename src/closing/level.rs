@@ -125,8 +125,9 @@ impl Closer {
 
     fn plan(&self, pool: &Pool, above: f64) -> Result<LevelRun, LevelObstacle> {
         let settings = pool.settings();
-        if settings.policy == Policy::SourceHash {
-            return Err(LevelObstacle::SourceHash);
+        match settings.policy {
+            Policy::SourceHash => return Err(LevelObstacle::SourceHash),
+            Policy::LeastConnections | Policy::RoundRobin | Policy::RandomTwo => {}
         }
         if self
             .table

@@ -9,13 +9,14 @@ use crate::config::key::{
 use crate::config::settings::PoolConfig;
 use crate::config::table::ConfigTable;
 use std::net::IpAddr;
+use strum::VariantArray as _;
 use tidegate_brokers::pool::{
     AdmissionSettings, Affinity, FallbackSettings, LevelSettings, OnDown, OutlierSettings, Policy,
     ProxyProtocol, Settings,
 };
 use tidegate_tier::health::fallback::FallbackTimes;
 
-const POLICIES: [(&str, Policy); 4] = [
+const POLICIES: [(&str, Policy); Policy::VARIANTS.len()] = [
     ("least-connections", Policy::LeastConnections),
     ("round-robin", Policy::RoundRobin),
     ("random-two", Policy::RandomTwo),
@@ -143,10 +144,7 @@ fn balancing(table: &ConfigTable<'_>, pool: &mut Settings) {
          is and also if it is full, and waits for it through a restart. A broker with a DNS name of its own keeps its clients at a new address. Changing this key reassigns \
          most clients of such brokers once.",
     );
-    if pool.is_affinity_strict
-        && pool.affinity == Affinity::None
-        && pool.policy != Policy::SourceHash
-    {
+    if pool.is_affinity_strict && pool.affinity == Affinity::None && !pool.policy.is_sticky() {
         table.warning(
             "affinity_strict",
             "has no effect without affinity; write affinity = \"client-id\"",

@@ -132,6 +132,24 @@ impl ConnectionState {
 #[cfg(test)]
 mod tests {
     use crate::relay::migration::*;
+    use strum::VariantArray as _;
+
+    /// After a rollback, an earlier release reads the state of each connection, and fails at a reason that it does not know.
+    #[test]
+    fn every_pick_reason_is_handed_over_under_a_name_of_the_first_release() {
+        let released = "LeastConnections RoundRobin RandomTwo Hash Affinity OnlyOne JoinCapped Unproven HalfOpen LastResort";
+        for reason in PickReason::VARIANTS {
+            let sent = serde_json::to_value(reason).unwrap();
+            assert!(
+                released.split(' ').any(|name| sent == name),
+                "earlier releases cannot read {sent}: hand it over as the nearest of their reasons, like PickReason::OwnZone"
+            );
+        }
+        for name in released.split(' ') {
+            let read: PickReason = serde_json::from_value(name.into()).unwrap();
+            assert_eq!(format!("{read:?}"), name);
+        }
+    }
 
     #[test]
     fn a_release_without_zones_understands_why_a_broker_was_picked() {

@@ -61,7 +61,7 @@ use crate::endpoint::{BrokerName, EndpointId};
 use crate::health::slowness::ShareFactor;
 use std::net::IpAddr;
 use std::time::Duration;
-use strum::IntoStaticStr;
+use strum::{IntoStaticStr, VariantArray};
 
 /// The longest wait of a client for its turn at an endpoint, and for the answer. It frees the connections of clients that have vanished.
 pub const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -70,7 +70,7 @@ pub const WAIT_MAX: Duration = Duration::from_secs(300);
 const EQUAL: f64 = 1e-9;
 
 /// The setting `policy`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, VariantArray)]
 #[serde(rename_all = "kebab-case")]
 pub enum Policy {
     /// Weighted least connections over the whole tier.
@@ -81,6 +81,16 @@ pub enum Policy {
     RandomTwo,
     /// Weighted rendezvous hash of the client address.
     SourceHash,
+}
+
+impl Policy {
+    /// Whether a client that comes back gets the same endpoint again, whatever the load.
+    pub const fn is_sticky(self) -> bool {
+        match self {
+            Self::SourceHash => true,
+            Self::LeastConnections | Self::RoundRobin | Self::RandomTwo => false,
+        }
+    }
 }
 
 /// The setting `affinity`.
@@ -197,7 +207,16 @@ pub enum PickRefusal {
 
 /// Why an endpoint was picked, for the access log.
 #[derive(
-    Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize, IntoStaticStr,
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Hash,
+    serde::Serialize,
+    serde::Deserialize,
+    IntoStaticStr,
+    VariantArray,
 )]
 #[strum(serialize_all = "snake_case")]
 pub enum PickReason {

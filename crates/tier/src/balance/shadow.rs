@@ -4,6 +4,7 @@ use super::tests::{endpoint, from, listing, own, picker_of, record, settings, tr
 use super::{Eligibility, Listing, Pick, PickRequest, Picker, PickerSettings, Policy, Turn};
 use crate::event::ConnectFailure;
 use std::time::{Duration, Instant};
+use strum::VariantArray as _;
 
 const ENDPOINTS: usize = 8;
 
@@ -20,9 +21,7 @@ impl Shadow {
     fn new(seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let now = Instant::now();
-        let policies =
-            [Policy::LeastConnections, Policy::RoundRobin, Policy::RandomTwo, Policy::SourceHash];
-        let policy = policies[rng.usize(..policies.len())];
+        let policy = Policy::VARIANTS[rng.usize(..Policy::VARIANTS.len())];
         let picker = picker_of(5, PickerSettings { policy, ..settings() }, now);
         Self { picker, now, rng, live: Vec::new(), waiting: Vec::new() }
     }

@@ -144,9 +144,11 @@ impl Picker {
         if !self.settings.is_affinity_strict {
             return None;
         }
-        let by_source = || (rendezvous::hash_source(request.source), PickReason::Hash);
         let by_affinity = self.affinity_key(request).map(|key| (key, PickReason::Affinity));
-        by_affinity.or_else(|| (self.strategy == Strategy::SourceHash).then(by_source))
+        by_affinity.or_else(|| match self.settings.policy {
+            Policy::SourceHash => Some((rendezvous::hash_source(request.source), PickReason::Hash)),
+            Policy::LeastConnections | Policy::RoundRobin | Policy::RandomTwo => None,
+        })
     }
 
     fn choose_by_policy(

@@ -350,7 +350,7 @@ impl Picker {
         credentials: Option<CredentialsKey>,
         client: ClientKey,
     ) {
-        if self.settings.affinity == Affinity::None && self.strategy != Strategy::SourceHash {
+        if self.settings.affinity == Affinity::None && !self.settings.policy.is_sticky() {
             self.table.record_failed_login(key, credentials, client);
         }
     }
