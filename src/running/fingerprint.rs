@@ -103,6 +103,17 @@ health = { probe = "tcp", interval = "1h" }
         assert_eq!(fingerprint(&config), "6d5999d636e4185b");
     }
 
+    /// The values are those of 0.5.0.
+    #[test]
+    fn the_fingerprint_of_listeners_is_a_contract_between_builds() {
+        let of = |keys| format!("{:016x}", listeners_fingerprint(&config_with(keys, ""), "one"));
+        assert_eq!(
+            ["protocol = 'mqtt'", "protocol = 'mqtt-ws'", "protocol = 'tcp'"].map(of),
+            ["d81440e5a38a664b", "079938e52973292c", "6228819cd4774165"],
+            "hide a new key with `ConfigTable::hide` while it has its default"
+        );
+    }
+
     #[test]
     fn instances_differ_in_brokers_and_balancing_but_not_in_settings_of_their_own() {
         let of = |keys: &str| fingerprint(&config_with("", keys));
