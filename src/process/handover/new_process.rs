@@ -78,7 +78,19 @@ impl OldProcess {
         let Ok(stream) = socket_path::connect(path) else {
             return Ok(None);
         };
-        if let Some(uid) = untrusted_uid(&stream, path)? {
+        Self::greet(stream, path, &trusted_uids(geteuid().as_raw(), path), name, release)
+    }
+
+    /// Asks the process at the other end of `stream` for its sockets, if it runs as one of the `trusted` users.
+    fn greet(
+        stream: UnixStream,
+        path: &Path,
+        trusted: &[u32],
+        name: &str,
+        release: &str,
+    ) -> Result<Option<(Self, InheritedSockets)>, HandoverError> {
+        let uid = getsockopt(&stream, PeerCredentials).map_err(io::Error::from)?.uid();
+        if !trusted.contains(&uid) {
             return Err(HandoverError::Refused(format!(
                 "{} belongs to a process of user {uid}",
                 path.display()
@@ -219,14 +231,12 @@ impl OldProcess {
     }
 }
 
-/// The user of the process at the socket, unless it is this process's user, root or the owner of the folder. In a folder that everyone can
-/// write to, any user could pretend to be the old process.
-fn untrusted_uid(stream: &UnixStream, path: &Path) -> io::Result<Option<u32>> {
-    let uid = getsockopt(stream, PeerCredentials)?.uid();
+/// The users that the old process may run as: root, this process's user `own`, and the owner of the socket's folder. In a folder that
+/// everyone can write to, any other user could pretend to be the old process.
+fn trusted_uids(own: u32, path: &Path) -> Vec<u32> {
     let folder = path.parent().map(std::fs::metadata);
     let owner = folder.and_then(|folder| Some(folder.ok()?.uid()));
-    let is_known = uid == 0 || uid == geteuid().as_raw() || Some(uid) == owner;
-    Ok((!is_known).then_some(uid))
+    [0, own].into_iter().chain(owner).collect()
 }
 
 /// Whether the stream has ended, which is the only proof that the old process has. One that is alive sends a reason before it closes the
@@ -296,7 +306,7 @@ impl InheritedSockets {
 #[cfg(test)]
 mod tests {
     use crate::process::handover::new_process::*;
-    use std::io::Write as _;
+    use std::io::{Read as _, Write as _};
     use std::net::Shutdown;
     use std::os::unix::net::UnixListener;
 
@@ -325,6 +335,39 @@ mod tests {
         drop(listener);
         assert!(OldProcess::find(Some(&path), "lb-0", "0.1.0").unwrap().is_none());
         std::fs::remove_file(path).unwrap();
+    }
+
+    /// Only root can start a process of another user, so the list of trusted users varies instead.
+    #[test]
+    fn an_old_process_of_an_untrusted_user_is_refused_and_is_sent_nothing() {
+        let greet = |trusted: u32| {
+            let (own, mut other) = UnixStream::pair().unwrap();
+            other.shutdown(Shutdown::Write).unwrap();
+            let result = OldProcess::greet(own, Path::new("a.sock"), &[trusted], "lb-0", "0.1.0");
+            let mut sent = Vec::new();
+            other.read_to_end(&mut sent).unwrap();
+            (result.map(drop).map_err(|error| error.to_string()), sent)
+        };
+        let uid = geteuid().as_raw();
+        let (result, sent) = greet(uid + 1);
+        let error = result.unwrap_err();
+        assert!(error.ends_with(&format!("a.sock belongs to a process of user {uid}")), "{error}");
+        assert!(sent.is_empty(), "{sent:?}");
+
+        let (result, sent) = greet(uid);
+        assert_eq!(result, Ok(()));
+        assert!(!sent.is_empty());
+    }
+
+    #[test]
+    fn only_root_the_own_user_and_the_owner_of_the_folder_are_trusted() {
+        let folder = std::env::temp_dir().join(format!("tidegate-owner-{}", std::process::id()));
+        let path = folder.join("a.sock");
+        assert_eq!(trusted_uids(4711, &path), [0, 4711]);
+        std::fs::create_dir(&folder).unwrap();
+        let trusted = trusted_uids(4711, &path);
+        std::fs::remove_dir(folder).unwrap();
+        assert_eq!(trusted, [0, 4711, geteuid().as_raw()]);
     }
 
     /// The new process's side, and the old process's end of the stream, on which it has sent `bytes` and reads no more.
