@@ -93,6 +93,21 @@ fn a_header_that_decides_about_access_and_is_changed_for_some_clients_closes_the
 }
 
 #[test]
+fn brokers_that_nginx_reached_by_https_are_reached_by_tls() {
+    let websocket = nginx_websocket("");
+    let dashboard =
+        "http { server { listen 80; location / { proxy_pass http://10.0.0.1:18083; } } }";
+    for plain in [&websocket, dashboard] {
+        // NGINX verifies no certificate unless it is told to.
+        for (scheme, has_tls) in [("http://", false), ("https://", true)] {
+            let result = convert(&plain.replace("http://", scheme));
+            let (_, pool) = result.text.split_once("\n[pools.").unwrap();
+            assert_eq!(pool.contains("\ntls = { verify = false }\n"), has_tls, "{}", result.text);
+        }
+    }
+}
+
+#[test]
 fn a_websocket_may_have_requests_and_messages_as_large_as_before() {
     for (text, expected) in [
         (haproxy_websocket("", ""), "16KiB"),
