@@ -169,3 +169,22 @@ async fn a_name_with_many_addresses_uses_ipv6_only_while_ipv4_is_down() {
     assert!(command(&tier, &["drain", &ipv6]).contains("reached by IPv4"));
     command(&tier, &["undrain", &ipv6]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_of_an_unused_ipv6_address_is_shown_as_part_of_its_pool() {
+    if machine::lacks_ipv6() {
+        return;
+    }
+    let port = free_port().port();
+    let (dns, _ipv4) = (dns(port).await, [broker(V4, port).await, broker(OTHER_V4, port).await]);
+    let mut tier = Tier::new(&format!("discover = \"dns+a://all.test:{port}\""));
+    spawn(&mut tier, 0, &dns, |text| text);
+    tier.wait_eligible(0, 2).await;
+    wait::until("IPv4 alone", || column(&tier, "state") == ["up", "up"]).await;
+
+    let ipv6 = format!("[::1]:{port}");
+    command(&tier, &["drain", &ipv6]);
+    let view: Value = serde_json::from_str(&command(&tier, &["drains", "--json"])).unwrap();
+    assert_eq!(view["drains"][0]["endpoint"], ipv6, "{view}");
+    assert_eq!(view["drains"][0]["known"], true, "{view}");
+}
