@@ -16,7 +16,7 @@ import pytest
 from ..crowd import Crowd
 from ..fake_broker import FakeBroker
 from ..instance import ADMIN_PORT, Instance, binary, http_get
-from ..mqtt import Connect, Version, connect
+from ..mqtt import DISCONNECT, Connect, Version, connect
 from ..process import call, run
 from ..script import ClientKind, Layout
 from ..site import Site
@@ -49,6 +49,10 @@ def released():
 
 async def is_before_8d595452(released):
     return "--all" not in (await call(released, "reload", "--help")).stdout
+
+
+async def version_of(program):
+    return tuple(map(int, re.search(r"(\d+)\.(\d+)\.(\d+)", (await call(program, "version")).stdout).groups()))
 
 
 async def picture(member):
@@ -272,26 +276,54 @@ async def give_orders(site, number):
 
 
 BANNED = "127.3.4.1"
+UNBANNED = "127.3.4.2"
+CONNACK_ACCEPTED = b"\x20\x02\x00\x00"
 
 
-async def knock(host, answers):
-    """Logs in from a banned address again and again, and collects what comes back."""
-    while True:
-        answer = b""
-        with contextlib.suppress(OSError), contextlib.closing(await Target(host, source=BANNED).open()) as stream:
-            stream.write(connect(Connect("banned")))
-            answer = await stream.read(4)
-        answers.append(answer)
-        await asyncio.sleep(0.01)
+async def log_in(host, source, client_id):
+    """Returns the CONNACK, or nothing if the instance closes the connection. Raises OSError if the instance is not reached."""
+    try:
+        with contextlib.closing(await Target(host, source=source).open()) as stream:
+            stream.write(connect(Connect(client_id)))
+            answer = await stream.read(len(CONNACK_ACCEPTED))
+            stream.write(DISCONNECT)
+            return answer
+    except ConnectionRefusedError:
+        raise
+    except ConnectionError:
+        return b""
 
 
-async def watch_problems(member, texts):
-    while True:
-        # A request can meet the moment of the takeover.
-        with contextlib.suppress(OSError):
-            problems = (await member.get("problems?tier"))["problems"]
-            texts.update(each["text"] for each in problems if each["cause"] != "clients_refused")
-        await asyncio.sleep(0.5)
+class Watch:
+    """Logs in at one instance and asks it for problems, again and again, and collects the answers."""
+
+    def __init__(self, member):
+        self.member = member
+        self.banned, self.unbanned, self.reports = [], [], []
+
+    async def knock(self):
+        """The address without a ban shows that a login of this kind is answered."""
+        for number in itertools.count():
+            self.banned.append(await log_in(self.member.host, BANNED, "banned"))
+            if number % 50 == 0:
+                self.unbanned.append(await log_in(self.member.host, UNBANNED, f"unbanned-{self.member.name}-{time.monotonic_ns()}"))
+            await asyncio.sleep(0.01)
+
+    async def ask_for_problems(self):
+        while True:
+            # A request can meet the moment of the takeover.
+            with contextlib.suppress(OSError):
+                problems = (await self.member.get("problems?tier"))["problems"]
+                self.reports.append({each["text"] for each in problems if each["cause"] != "clients_refused"})
+            await asyncio.sleep(0.5)
+
+    async def assert_measures(self, knocks):
+        """Waits for further answers of each kind. Without any, the watch would find no harm either."""
+        answers = {"reports of problems": self.reports}
+        if knocks:
+            answers |= {"banned logins": self.banned, "logins without a ban": self.unbanned}
+        before = {name: len(each) for name, each in answers.items()}
+        await eventually(lambda: [name for name, each in answers.items() if len(each) == before[name]], lambda missing: not missing)
 
 
 @pytest.mark.timed
@@ -314,12 +346,14 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
         for number, (way, next_binary) in enumerate((("upgraded", binary()), ("rolled back", released))):
             orders = await give_orders(site, number)
             site.tier.binary = next_binary
-            answers, problems = [], set()
-            watchers = [asyncio.create_task(watch_problems(member, problems)) for member in site.tier.instances]
+            watches = [Watch(member) for member in site.tier.instances]
+            watchers = [asyncio.create_task(watch.ask_for_problems()) for watch in watches]
             # Up to 0.4.0, a new process accepts clients before its bans are in force.
-            if next_binary != released:
-                watchers += [asyncio.create_task(knock(member.host, answers)) for member in site.tier.instances]
+            knocks = next_binary != released or await version_of(released) > (0, 4, 0)
+            if knocks:
+                watchers += [asyncio.create_task(watch.knock()) for watch in watches]
             for instance, member in enumerate(site.tier.instances):
+                await watches[instance].assert_measures(knocks)
                 old, old_history, old_events = member.process, await history(member), await events(member)
                 await site.tier.upgrade(instance)
                 new_history = await history(member)
@@ -334,11 +368,16 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
                 await site.all_connected()
             # A will that was not cancelled appears only now.
             await asyncio.sleep(DEFAULT_HOLD_S + 2)
+            await asyncio.gather(*(watch.assert_measures(knocks) for watch in watches))
             for watcher in watchers:
                 assert watcher.cancel(), watcher.exception()
+            banned = [answer for watch in watches for answer in watch.banned]
+            unbanned = [answer for watch in watches for answer in watch.unbanned]
+            reports = [report for watch in watches for report in watch.reports]
             harm = {
-                f"banned logins answered, of {len(answers)}": sum(map(bool, answers)),
-                "problems": sorted(problems),
+                f"banned logins answered, of {len(banned)}": sum(map(bool, banned)),
+                f"logins without a ban not accepted, of {len(unbanned)}": sum(answer != CONNACK_ACCEPTED for answer in unbanned),
+                f"problems, in {len(reports)} reports": sorted(set().union(*reports)),
                 "plain clients cut": sum(len(client.attempts) > 1 or client.broker is None for client in plain),
                 "failed connects": sum(not attempt.is_accepted for attempt in site.ledger.attempts),
                 "wills": len(site.ledger.wills),
