@@ -46,7 +46,7 @@ enum ProbeKind {
     Mqtt,
 }
 
-const PROBES: [(&str, ProbeKind); 3] =
+const PROBES: [(&str, ProbeKind); <Probe as strum::EnumCount>::COUNT] =
     [("tcp", ProbeKind::Tcp), ("mqtt", ProbeKind::Mqtt), ("http", ProbeKind::Http)];
 
 pub(super) fn health(

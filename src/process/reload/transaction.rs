@@ -164,18 +164,22 @@ fn changed_secrets(old: &Config, new: &Config) -> Vec<ChangeView> {
 fn changed_pool_secrets(old: &PoolConfig, new: &PoolConfig) -> impl Iterator<Item = String> {
     // Not all of `health`: its PROXY header depends on a key outside the table.
     let probe_differs = old.health.probe != new.health.probe;
-    let is_http = matches!(new.health.probe, Probe::Http { .. });
-    let password_differs = (probe_differs && !is_http) || old.health.routing != new.health.routing;
+    let probe_secret = match new.health.probe {
+        Probe::Tcp => None,
+        Probe::Http { .. } => Some("headers"),
+        Probe::Mqtt(_) => Some("password"),
+    };
+    let probe_secret = probe_secret.filter(|_| probe_differs);
+    // The routing probe logs in with the password of the mqtt probe.
+    let routing_secret = (old.health.routing != new.health.routing).then_some("password");
+    let routing_secret = routing_secret.filter(|key| Some(*key) != probe_secret);
     let user = new.load.as_ref().and_then(|load| load.login.as_ref()?.user.as_ref());
     let load_key = if user.is_some() { "password_file" } else { "token_file" };
-    [
-        ("health", "headers", probe_differs && is_http),
-        ("health", "password", password_differs),
-        ("load", load_key, old.load != new.load),
-    ]
-    .into_iter()
-    .filter(move |&(table, _, differs)| differs && old.shown[table] == new.shown[table])
-    .map(move |(table, key, _)| format!("pools.{}.{table}.{key}", new.pool.name))
+    let load_secret = (old.load != new.load).then_some(load_key);
+    [("health", probe_secret), ("health", routing_secret), ("load", load_secret)]
+        .into_iter()
+        .filter(move |&(table, _)| old.shown[table] == new.shown[table])
+        .filter_map(move |(table, key)| Some(format!("pools.{}.{table}.{}", new.pool.name, key?)))
 }
 
 #[cfg(test)]

@@ -93,9 +93,13 @@ mod tests {
     use super::*;
     use crate::health::ProxyHeader;
     use std::time::Duration;
+    use strum::EnumCount as _;
+
+    /// The first byte of a CONNECT.
+    const CONNECT: u8 = 0x10;
 
     #[tokio::test]
-    async fn every_probe_is_reached_by_its_settings() {
+    async fn every_probe_is_reached_by_its_settings_and_only_a_login_is_accepted() {
         let http = Probe::Http {
             path: "/check".to_owned(),
             port: None,
@@ -111,11 +115,13 @@ mod tests {
             password: None,
         });
         let http_ok = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
-        for (probe, first, reply) in [
+        // Each probe, the first byte that it sends, and the reply of a healthy broker.
+        let cases: [_; Probe::COUNT] = [
             (Probe::Tcp, b'P', &b""[..]),
             (http, b'G', http_ok),
-            (mqtt, 0x10, b"\x20\x03\x00\x00\x00"),
-        ] {
+            (mqtt, CONNECT, b"\x20\x03\x00\x00\x00"),
+        ];
+        for (probe, first, reply) in cases {
             let fake = FakeEndpoint::bind().await;
             // Without a header, the endpoint would not see the tcp probe.
             let proxy_header = if first == b'P' { ProxyHeader::V1 } else { ProxyHeader::None };
@@ -138,6 +144,11 @@ mod tests {
             );
             assert_eq!(OutcomeKind::of(&outcome), OutcomeKind::Up, "{outcome:?}");
             assert_eq!(received[0], first);
+            assert_eq!(
+                matches!(outcome, ProbeOutcome::Verdict { result: ProbeResult::Accepted(_), .. }),
+                first == CONNECT,
+                "`Accepted` ends a broker's trial at once, so a probe that does not log in reports `Up`"
+            );
         }
     }
 }

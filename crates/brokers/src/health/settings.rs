@@ -116,7 +116,7 @@ pub enum ProxyHeader {
 }
 
 /// The kind of probe.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::EnumCount)]
 pub enum Probe {
     /// The TCP connect succeeds. With a PROXY header, the header is sent and the connection closed.
     Tcp,
@@ -143,10 +143,11 @@ pub enum Probe {
 impl Probe {
     /// Whether a broker can tell this probe that it is being evacuated.
     pub const fn sees_evacuations(&self) -> bool {
-        matches!(
-            self,
-            Self::Http { drain_status: Some(_), .. } | Self::Mqtt(MqttLogin { version: 5, .. })
-        )
+        match self {
+            Self::Tcp => false,
+            Self::Http { drain_status, .. } => drain_status.is_some(),
+            Self::Mqtt(login) => login.version == 5,
+        }
     }
 }
 
