@@ -30,7 +30,7 @@ pub(super) fn check(
     let verb = if keys.len() == 1 { "applies" } else { "apply" };
     let message = format!(
         "exempts every address that can connect, so {} {verb} to nobody on this listener; to accept only these addresses, list all \
-         others in deny_file and leave allow_file out (docs/storms-and-bans.md)",
+         others in deny_file and leave allow_file out (docs/access-control.md)",
         keys.join(" and ")
     );
     context.warning_at(&format!("{path}.allow_file"), message);

@@ -153,7 +153,7 @@ fn lists(table: &ConfigTable<'_>) -> ListFiles {
         allow: table.key(
             "allow_file",
             path(address_list).option("\"allow.cidr\""),
-            "Allowlist: a file with addresses that are accepted despite deny_file, bans and limits per address (docs/storms-and-bans.md). \
+            "Allowlist: a file with addresses that are accepted despite deny_file, bans and limits per address (docs/access-control.md). \
              Each line has an address or range; \"#\" or \";\" begins a comment. Changes apply without a reload. A file that keeps \
              changing is read after half a minute, even if it is incomplete. Default: none.",
         ),

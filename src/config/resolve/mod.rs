@@ -45,7 +45,7 @@ use toml::de::DeTable;
 
 /// Text of `bans`.
 const BANS: &str = "Automatic bans on the whole tier, for addresses that reach one of the first five limits within window; set at least \
-                    one. Each client that a broker accepts lowers the counts of its address by one, except flaps. docs/storms-and-bans.md \
+                    one. Each client that a broker accepts lowers the counts of its address by one, except flaps. docs/access-control.md \
                     says who is never banned.";
 
 /// Text of `name_server`.

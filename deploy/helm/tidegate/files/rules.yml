@@ -613,7 +613,7 @@ groups:
             Certificates revoked since then are still accepted. With crl_expired = "refuse", all clients of that CA are refused instead.
             Fetch a new list; tidegate reads it without a reload.
           page: *listeners
-          manual: docs/certificates.md#revocation
+          manual: docs/access-control.md#revocation
 
       - alert: TidegateAddressListRefused
         expr: count by (namespace, listener) (tidegate_address_lists_refused > 0)
@@ -624,7 +624,7 @@ groups:
           description: >-
             The former list stays in force, but reloads are refused, and the instance could not start again. `tidegate check` names the lines.
           page: *listeners
-          manual: docs/storms-and-bans.md#allow-and-deny-lists
+          manual: docs/access-control.md#allow-and-deny-lists
 
       - alert: TidegateCertificateFilesRefused
         expr: count by (namespace, listener) (tidegate_certificate_files_refused > 0)
