@@ -5,13 +5,11 @@ import contextlib
 import itertools
 import json
 import re
-import shutil
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
 from ..broker import Broker
-from ..certificates import Authority
 from ..connection import Connection
 from ..mqtt import Connect, Message
 from ..process import SETUP_TIMEOUT_S, Process, SetupError, run, until
@@ -45,7 +43,7 @@ class Lab:
             "High availability with DNS round-robin": self._list_brokers_again,
             "Built-in DNS failover": self._add_tables,
             "Convert the configuration": self._write_haproxy,
-            "Require client certificates": self._issue_device_certificate,
+            "Require client certificates": self._add_device_listener,
             "Change the configuration": self._add_tables,
             "Add a WebSocket listener": self._add_tables,
             "Lock out a device": self._connect_stolen_device,
@@ -118,13 +116,8 @@ class Lab:
         (self._folder / "server.pem").touch(mode=0o600)
         (self._folder / "server.pem").write_text("".join(parts))
 
-    async def _issue_device_certificate(self, section: Section) -> None:
-        authority = Authority(self._folder, "devices")
-        await authority.create()
-        await authority.issue("meter")
-        shutil.copy(authority.certificate, self._folder / "tier" / "devices.crt")
+    async def _add_device_listener(self, section: Section) -> None:
         (self._folder / "devices.cnf").write_text(section.blocks["ini"])
-        shutil.copy(self._folder / "meter.pem", self._folder / "meter.crt")
         await self._add_tables(section)
 
     async def _connect_stolen_device(self, _: Section) -> None:
