@@ -241,7 +241,9 @@ impl Pki {
             self.add(format!("root {}.", self.cas.len()), None, true, ListStyle::Usual);
         }
         if leaving.len() < self.cas.len() {
-            leaving.into_iter().for_each(|ca| self.cas[ca].is_retired = true);
+            for ca in leaving {
+                self.cas[ca].is_retired = true;
+            }
         }
     }
 

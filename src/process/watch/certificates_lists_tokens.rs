@@ -134,7 +134,7 @@ impl FileOwner {
                 state.skip_if(vec![path.clone()], || {
                     let read = read_list(path, |path| System.read_long(path));
                     read.is_ok_and(|addresses| addresses == *access_list.lists().get(*which))
-                })
+                });
             }
             Self::List(..) | Self::Pool(_) | Self::Token(..) => {}
         }

@@ -196,19 +196,19 @@ pub(crate) fn with_signers(
     context: &CrlContext<'_>,
     file: &mut FileReport<'_>,
 ) -> Option<Vec<Crl>> {
-    let lists = lists.iter().map(|(line, content)| with_signer(content, *line, context, file));
+    let lists = lists.iter().map(|(line, parsed)| with_signer(parsed, *line, context, file));
     // Check all of them, so that every mistake is reported.
     lists.collect::<Vec<_>>().into_iter().collect()
 }
 
 fn with_signer(
-    content: &Arc<CrlContent>,
+    parsed: &Arc<CrlContent>,
     line: usize,
     context: &CrlContext<'_>,
     file: &mut FileReport<'_>,
 ) -> Option<Crl> {
     let mut list = Crl {
-        content: Arc::clone(content),
+        content: Arc::clone(parsed),
         path: file.path.to_owned(),
         line,
         is_bound_to_name: false,

@@ -110,7 +110,7 @@ fn report_lists(
     }
     file.note_at(ca.line, note);
     let unused = revocation.signed_by(&ca.public_key).filter(|list| {
-        !list.is_bound_to_name && !lists.iter().any(|used| std::ptr::eq(*used, &***list))
+        !list.is_bound_to_name && !lists.iter().any(|used| used.issuer == list.issuer)
     });
     for list in unused {
         let message = format_args!(
