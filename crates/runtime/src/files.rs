@@ -32,7 +32,9 @@ pub fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     }
     let silence_max = (!is_from_caller(path)).then_some(&SILENCE_MAX);
     // The kernel's own files report no length, and an empty vector would take five reads to grow to theirs.
-    let mut content = Vec::with_capacity(4096);
+    // A long list would be copied each time that the vector grows.
+    let expected = usize::try_from(about.len().min(bytes_max)).unwrap_or(0);
+    let mut content = Vec::with_capacity(expected.max(4096));
     let mut limited = (&file).take(bytes_max + 1);
     loop {
         if !about.is_file() {

@@ -21,6 +21,9 @@ const A_CRL: ExpectedContent = ExpectedContent {
     is_long: true,
 };
 
+/// How much base64 is decoded at a time. Four characters make three bytes, so four divides it.
+const PART_CHARS: usize = 64 * 1024;
+
 /// The lists of a file, each with the line where it begins.
 pub(crate) type CrlSections = Vec<(usize, Arc<CrlContent>)>;
 
@@ -91,17 +94,33 @@ fn parse_section(
     section: &PemSection,
     file: &mut FileReport<'_>,
 ) -> Option<(usize, Arc<CrlContent>)> {
-    match CrlContent::parse(decode(section, file)?) {
+    match CrlContent::parse(decode_in_parts(section, file)?) {
         Ok(list) => Some((section.line, Arc::new(list))),
         Err(fault) => file.mistake(Some(section.line), fault),
     }
+}
+
+/// The decoder makes two copies of its input, which for a whole list would be most of the memory.
+fn decode_in_parts(section: &PemSection, file: &mut FileReport<'_>) -> Option<Vec<u8>> {
+    let PemSection { label, line, encrypted, body } = section;
+    if body.len() <= PART_CHARS {
+        return decode(section, file);
+    }
+    let mut der = Vec::with_capacity(body.len().div_ceil(4) * 3);
+    for start in (0..body.len()).step_by(PART_CHARS) {
+        // The body is ASCII, so it can be split anywhere.
+        let body = body[start..body.len().min(start + PART_CHARS)].to_owned();
+        let part = PemSection { label: label.clone(), line: *line, encrypted: *encrypted, body };
+        der.extend(decode(&part, file)?);
+    }
+    Some(der)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::files::report::TlsReport;
-    use crate::testing::{Ca, MemoryFolder};
+    use crate::testing::{Ca, MemoryFolder, der_of};
 
     /// The first list of the file, and the number of warnings.
     fn read_list(folder: &MemoryFolder, parsed: &ParsedCrls) -> (Arc<CrlContent>, usize) {
@@ -126,6 +145,15 @@ mod tests {
         let (changed, warnings) = read_list(&folder, &parsed);
         assert!(changed.has(&[8]) && !changed.has(&[7]));
         assert_eq!(warnings, 0);
+    }
+
+    #[test]
+    fn a_list_of_several_parts_of_base64_is_read_whole() {
+        let list = Ca::new("devices").list(&(1..=5000).collect::<Vec<_>>());
+        assert!(list.len() > 2 * PART_CHARS);
+        let mut folder = MemoryFolder::default();
+        folder.write("a.crl", &list);
+        assert_eq!(read_list(&folder, &ParsedCrls::new()).0.der, der_of(&list));
     }
 
     #[test]
