@@ -331,7 +331,8 @@ fn probe_settings(config: &Config, settings: &PoolConfig) -> health::Settings {
 
 fn thresholds(settings: &PoolConfig) -> Thresholds {
     let (rise, fall) = (settings.health.rise, settings.health.fall);
-    Thresholds { rise, fall, restart_time: restart_time(settings.health.interval, fall) }
+    let restart_time = restart_time(settings.health.interval, fall);
+    Thresholds { rise, fall, restart_time, start_time: settings.health.probe.start_time() }
 }
 
 /// Without a cluster, this instance probes all endpoints, whatever the setting.

@@ -122,6 +122,8 @@ pub(super) struct Brokers {
     pub(super) down: BTreeSet<usize>,
     /// The brokers to which a TCP connect times out.
     pub(super) unreachable: BTreeSet<usize>,
+    /// The brokers whose HTTP API refuses connections.
+    pub(super) closed_apis: BTreeSet<usize>,
     /// Since when the host of a broker has acknowledged nothing.
     pub(super) silent_hosts: BTreeMap<usize, Ms>,
     /// From a CONNECT to its CONNACK, and from our close to the broker's.
@@ -161,7 +163,9 @@ impl Brokers {
         if self.down.contains(&broker) {
             ProbeResult::Refused
         } else if self.unreachable.contains(&broker) {
-            ProbeResult::Down("connect timed out".to_owned())
+            ProbeResult::Unreachable("connect timed out".to_owned())
+        } else if self.closed_apis.contains(&broker) {
+            ProbeResult::PortOnly("port 18083 refuses the probe".to_owned())
         } else if self.incident.is_evacuating(broker, now_ms()) {
             ProbeResult::Draining("status 503".to_owned())
         } else if conduct.is_some_and(|conduct| conduct.hangs) {

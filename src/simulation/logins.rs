@@ -96,6 +96,8 @@ pub(super) struct LoginDesk {
     pub(super) conduct: Conduct,
     /// The turn to have a login checked. The mutex is fair, so it acts as a queue.
     turn: Arc<tokio::sync::Mutex<()>>,
+    /// When CONNECTs have reached the broker, whether it has read them or not.
+    pub(super) arrivals: Vec<Ms>,
     /// When it has read a CONNECT, and of which device.
     connects: Vec<(Ms, usize)>,
 }
@@ -168,6 +170,7 @@ async fn check(
         let mut brokers = brokers.lock();
         let latency = brokers.latency;
         let desk = brokers.desks.entry(link.broker).or_default();
+        desk.arrivals.push(now_ms());
         let conduct = desk.conduct.during.contains(&now_ms()).then(|| desk.conduct.clone());
         (conduct.unwrap_or_default(), Arc::clone(&desk.turn), latency)
     };

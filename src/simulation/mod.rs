@@ -30,6 +30,7 @@ mod process;
 mod scale;
 mod seeds;
 mod splits;
+mod starts;
 mod subscribers;
 mod threads;
 mod worker;

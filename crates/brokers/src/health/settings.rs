@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tier::health::pool_state::START_TIME;
 
 /// `pools.NAME.health`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,6 +142,14 @@ pub enum Probe {
 }
 
 impl Probe {
+    /// How long a restarted broker gets no client while its port is open and this probe fails.
+    pub const fn start_time(&self) -> Duration {
+        match self {
+            Self::Http { .. } => START_TIME,
+            Self::Tcp | Self::Mqtt(_) => Duration::ZERO,
+        }
+    }
+
     /// Whether a broker can tell this probe that it is being evacuated.
     pub const fn sees_evacuations(&self) -> bool {
         match self {

@@ -16,12 +16,15 @@ pub struct Thresholds {
     pub fall: u32,
     /// See [`restart_time`](crate::joining::failover::restart_time).
     pub restart_time: Duration,
+    /// How long a restarted endpoint stays down while only its API fails to answer. Zero for probes
+    /// that ask no API.
+    pub start_time: Duration,
 }
 
 impl Thresholds {
     /// Only the numbers count.
     pub const fn new(rise: u32, fall: u32) -> Self {
-        Self { rise, fall, restart_time: Duration::ZERO }
+        Self { rise, fall, restart_time: Duration::ZERO, start_time: Duration::ZERO }
     }
 }
 
@@ -96,7 +99,7 @@ impl HealthState {
                 self.record_broker_report(ReportedHealth::Evacuating, why);
             }
             ProbeResult::Full(why) => self.record_broker_report(ReportedHealth::Full, why),
-            ProbeResult::Down(why) => {
+            ProbeResult::Down(why) | ProbeResult::Unreachable(why) => {
                 self.record_failure(ReportedHealth::Down, why, false, thresholds.fall);
             }
             ProbeResult::Refused => {

@@ -58,7 +58,7 @@ impl<'b> TierBroker<'b> {
 
     /// Whether the other nodes of its cluster may be waiting for it.
     pub(super) fn may_hang(&self) -> bool {
-        !self.fails_as(FailureKind::NotListening)
+        !self.fails_as(FailureKind::NotListening) && !self.fails_as(FailureKind::Starting)
     }
 
     pub(super) fn was_never_up(&self) -> bool {

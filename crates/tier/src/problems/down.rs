@@ -27,11 +27,14 @@ enum Symptom {
     FailsClients,
     ClosesClients,
     Stopped,
+    Starting,
 }
 
 impl Symptom {
     fn of(broker: &TierBroker<'_>) -> Self {
-        if broker.fails_as(FailureKind::NotListening) {
+        if broker.fails_as(FailureKind::Starting) {
+            Self::Starting
+        } else if broker.fails_as(FailureKind::NotListening) {
             Self::Stopped
         } else if broker.has(EndpointState::Down) {
             Self::FailsProbes
@@ -57,6 +60,7 @@ fn problem(symptom: Symptom, down: &[BrokerFault<'_>], rest: RestOfPool) -> Opti
     // A broker that has never been up has had no clients to cut. DNS lists a new one before it listens.
     let has_cut_clients = down.iter().any(|fault| !fault.broker.was_never_up());
     let remedy = match symptom {
+        Symptom::Starting => "wait for its API; without that, it is a last resort after a minute",
         Symptom::Stopped if has_cut_clients => "start it",
         Symptom::Stopped => "start it, unless it is starting",
         Symptom::FailsClients | Symptom::ClosesClients if rest.is_split => {
@@ -77,7 +81,7 @@ fn problem(symptom: Symptom, down: &[BrokerFault<'_>], rest: RestOfPool) -> Opti
             advice.extend(stuck_clients(down));
         }
     }
-    if rest.may_wait && symptom != Symptom::Stopped {
+    if rest.may_wait && !matches!(symptom, Symptom::Stopped | Symptom::Starting) {
         advice.push(format!(
             "the other brokers accept no client either, and may be waiting for it, {AS_EMQX_DOES}"
         ));

@@ -181,6 +181,17 @@ pub(super) const EVIDENCE: &[Incident] = &[
         &[(C::BrokerStarting, Warn, "broker 10.0.0.1:1883 is starting")],
     ),
     incident(
+        "a broker has restarted, and its API does not answer yet",
+        |tier| {
+            brokers(tier, &[0], |broker| {
+                dead(broker);
+                broker.why = "starting".into();
+                broker.failure = Some(FailureKind::Starting);
+            });
+        },
+        &[(C::BrokerDown, Error, "broker 10.0.0.1:1883 is down: starting")],
+    ),
+    incident(
         "an instance has no local ports left",
         |tier| {
             tier[0].instance.local_failures = 40;

@@ -3,6 +3,7 @@
 use super::good_probes::GoodProbes;
 use super::limit::LimitWatch;
 use super::newcomer::Newcomer;
+use super::start::StartWatch;
 use super::state::Cause;
 use super::streak::Streak;
 use super::{Effects, Transition};
@@ -26,6 +27,7 @@ pub(super) struct Candidate {
     /// Another address of the same name stands for the broker: see `address_pairs`.
     pub(super) is_spare_address: bool,
     pub(super) health: HealthState,
+    pub(super) start: StartWatch,
     /// The verdict of `health` comes from other members.
     pub(super) relayed: bool,
     pub(super) outlier: Outlier,
@@ -61,6 +63,7 @@ impl Candidate {
             vanished: false,
             is_spare_address: false,
             health: HealthState::default(),
+            start: StartWatch::default(),
             relayed: false,
             outlier: Outlier::default(),
             peers: PeerVerdict::none(target.id),
@@ -87,6 +90,7 @@ impl Candidate {
             self.health = HealthState::default();
         }
         let was_down = self.health.verdict() == ReportedHealth::Down;
+        let result = self.start.probed(result, thresholds.start_time, was_down, now);
         self.record_probe(&result, now);
         let since = self.failing_since.filter(|_| self.health.is_failing()).unwrap_or(now);
         self.failing_since = Some(since);
@@ -97,6 +101,13 @@ impl Candidate {
         }
         if !self.is_suspect() {
             self.good_probes.restart();
+        }
+    }
+
+    /// Gives up waiting for the API of a broker that has restarted, if the time is up.
+    pub(super) fn expire_start(&mut self, thresholds: Thresholds, now: Instant) {
+        if let Some(withheld) = self.start.expire(now) {
+            self.health.probed(withheld, thresholds);
         }
     }
 
@@ -149,6 +160,7 @@ impl Candidate {
         // Even if such a sign was wrong before.
         self.outlier.readmit(because, now);
         self.streak.reset();
+        self.start.finish();
     }
 
     /// Whether the endpoint is listed, and its first probe has not ended.
@@ -181,6 +193,7 @@ impl Candidate {
     /// Takes the verdict of the members that probe it for this one.
     pub(super) fn probed_by_peers(&mut self, result: ProbeResult, now: Instant) {
         self.relayed = true;
+        self.start = StartWatch::default();
         self.record_probe(&result, now);
         self.health.relayed(result);
     }
@@ -190,6 +203,7 @@ impl Candidate {
         if std::mem::take(&mut self.vanished) {
             // Its probes may have stopped when it vanished, so their results are outdated.
             self.health = HealthState::default();
+            self.start = StartWatch::default();
             self.newcomer = Newcomer::default();
         }
         self.discovered = target;
@@ -241,6 +255,7 @@ impl Candidate {
 
     fn failure(&self, cause: Cause) -> Option<FailureKind> {
         match cause {
+            Cause::Probes if self.start.is_starting() => Some(FailureKind::Starting),
             Cause::Probes if self.health.is_refused() => Some(FailureKind::NotListening),
             Cause::Probes => Some(FailureKind::Other),
             Cause::PortOnly => Some(FailureKind::ApiClosed),

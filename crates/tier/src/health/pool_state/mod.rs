@@ -10,6 +10,7 @@ mod good_probes;
 mod limit;
 mod newcomer;
 mod notice;
+mod start;
 mod state;
 mod streak;
 #[cfg(test)]
@@ -29,6 +30,7 @@ use address_pairs::{AddressPairs, BrokerAddressPair};
 use candidate::Candidate;
 pub use notice::Notice;
 use notice::{NoticeState, POLL_INTERVAL};
+pub use start::START_TIME;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -306,8 +308,9 @@ impl PoolState {
         let waits =
             self.notice_state.blocked_at.is_some() || self.candidates.values().any(is_watched);
         let poll_at = self.settled_at.filter(|_| waits).map(|at| at + POLL_INTERVAL);
-        let limits = self.candidates.values().filter_map(|candidate| candidate.limit.ends_at());
-        until.chain(limits).chain(poll_at).chain(self.notice_state.report_at).min()
+        let ends =
+            self.candidates.values().flat_map(|one| [one.limit.ends_at(), one.start.ends_at()]);
+        until.chain(ends.flatten()).chain(poll_at).chain(self.notice_state.report_at).min()
     }
 
     /// The snapshot to publish.
@@ -449,6 +452,7 @@ impl PoolState {
         for candidate in self.candidates.values_mut() {
             candidate.outlier.tick(now);
             candidate.limit.tick(now);
+            candidate.expire_start(self.settings.thresholds, now);
             candidate.is_silent = false;
             candidate.is_spare_address = false;
         }

@@ -12,6 +12,7 @@
 //! |---|---|---|---|---|
 //! | `vanished` | fact | discovery no longer lists it | none | discovery |
 //! | `down` | fact | its probes fail | none; last resort if its port accepts | `probe_verdict` |
+//! | `down` | fact | it has restarted, and its API does not answer yet | none, for a minute at most | `start` |
 //! | `draining` | order, fact | an operator drains it, or it evacuates | none; last resort if only others see that | orders, probes |
 //! | `full` | fact | it refuses the probe as full | last resort | `probe_verdict` |
 //! | `degraded` | fact | it is cut off from its cluster, or its API is closed | last resort | `routing`, probes |
@@ -199,6 +200,7 @@ impl Candidate {
     /// its part before that.
     pub(super) fn is_last_resort(&self, cause: Cause, drained: bool) -> bool {
         match cause {
+            Cause::Probes if self.start.is_starting() => false,
             Cause::Probes => !drained && (self.relayed || self.health.is_silent()),
             Cause::Evacuating => self.relayed,
             // A full broker may have capacity again before the next probe. One with only its port open may be healthy or evacuating, which

@@ -5,6 +5,7 @@ mod messages;
 mod newcomers;
 mod recovery;
 mod routing;
+mod starts;
 mod trial;
 
 use crate::balance::Eligibility;
