@@ -4,7 +4,8 @@ use super::closer::{CloseJob, Closer};
 use super::selection::Selection;
 use crate::running::listeners::ActiveListener;
 use crate::running::pool_set::Pools;
-use std::collections::HashMap;
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use tidegate_relay::listener::Settings;
 use tidegate_relay::relay::{ConnectionView, LEGACY_RULE};
@@ -28,7 +29,7 @@ impl Closer {
             }
             (active.settings.name.clone(), (active.settings.clone(), names))
         };
-        let listeners: HashMap<_, _> = self.listeners.load().iter().map(of_listener).collect();
+        let mut listeners: HashMap<_, _> = self.listeners.load().iter().map(of_listener).collect();
         let is_selected = |connection: &ConnectionView<'_>| {
             let origin = connection.origin();
             // Connections of a listener that is gone belong nowhere else.
@@ -41,15 +42,25 @@ impl Closer {
                     .get(&origin.listener)
                     .is_some_and(|(settings, names)| !belongs((settings, names)))
         };
-        let connections = self.select(JobCause::Rules, is_selected);
+        let selected_listeners = RefCell::new(BTreeSet::new());
+        let connections = self.select(JobCause::Rules, |connection| {
+            let is_selected = is_selected(connection);
+            let listener = &connection.origin().listener;
+            if is_selected && !selected_listeners.borrow().contains(listener) {
+                selected_listeners.borrow_mut().insert(listener.clone());
+            }
+            is_selected
+        });
         if is_dry_run {
             return connections.len();
         }
         let key = JobKey::of_pool(JobCause::Rules, pool);
         // The operator may have corrected what has paused the last run.
         self.table.lock().forget(&key);
-        // After a rollback, the clients are where they belong, and the pause would never end.
-        let active = Arc::clone(&self.listeners);
+        // The selection only holds for the rules that made it. After a rollback, the job would close
+        // clients that are where they belong, and a pause would never end.
+        listeners.retain(|name, _| selected_listeners.borrow().contains(name));
+        let (active, pool_name) = (Arc::clone(&self.listeners), pool.to_owned());
         let until = move |progress: &JobProgress| {
             let is_rerouted =
                 active.load().iter().any(|ActiveListener { settings: new, .. }| {
@@ -57,8 +68,14 @@ impl Closer {
                         old.pool != new.pool || old.rules != new.rules || old.routes != new.routes
                     })
                 });
-            JobPhase::closing_while(!(progress.is_finished || progress.is_paused && is_rerouted))
-                .into()
+            if is_rerouted && progress.left > 0 {
+                tracing::info!(
+                    pool = pool_name,
+                    connections = progress.left,
+                    "the rules have changed, so the move ends; `tidegate level --rules` applies the new ones"
+                );
+            }
+            JobPhase::closing_while(!progress.is_finished && !is_rerouted).into()
         };
         self.submit(CloseJob {
             key,

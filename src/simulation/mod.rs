@@ -6,12 +6,13 @@
 //! Reading order: `threads` (time and its cost), `network`, `devices`, `brokers`, `logins`, `incidents` and `subscribers` (the
 //! surroundings), `worker` and `process` (an
 //! instance), `plain` (the reference), `world` (what a test can do), `judge` (what was promised), `seeds`. Then the tests: `generated`, `floor`,
-//! `failover`, `admission`, `access_control`, `holds`, `jobs`, `limits`, `moves`, `scale`, `splits`.
+//! `failover`, `admission`, `access_control`, `brakes`, `holds`, `jobs`, `limits`, `moves`, `scale`, `splits`, `starts`.
 //!
 //! `scripts/sim.sh` runs them, and `TIDEGATE_SIM_SEED=17 scripts/sim.sh 1 no_promise` replays one seed.
 
 mod access_control;
 mod admission;
+mod brakes;
 mod brokers;
 mod devices;
 mod failover;

@@ -323,7 +323,14 @@ impl Process {
             settings.pool.clone_from(&origin.pool);
         });
         let pool = Arc::clone(&self.upgrader.link.pools.now().get(STANDBY).unwrap().pool);
-        self.worker.new_pool.get_or_init(|| SocketlessPool { pool, origin: Arc::new(origin) });
+        let new_pool = SocketlessPool { pool, origin: Arc::new(origin) };
+        *self.worker.new_pool.lock() = Some(Arc::new(new_pool));
+    }
+
+    /// Reverts [`Self::migrate`].
+    pub(super) fn restore_rules(&self) {
+        self.set_listener(|settings| settings.name = ConnectionOrigin::default().listener);
+        *self.worker.new_pool.lock() = None;
     }
 
     pub(super) fn accepts(&self) -> bool {

@@ -8,7 +8,8 @@ use std::ops::Range;
 const KNOWN_FAILURES: &str = "src/simulation/known_failures.txt";
 
 /// The tests that read the list.
-const TESTS: [&str; 4] = ["no_conduct", "no_fleet", "no_incident", "no_promise"];
+const TESTS: [&str; 6] =
+    ["no_brake", "no_conduct", "no_fleet", "no_incident", "no_promise", "no_start"];
 
 #[derive(Clone, Debug)]
 pub(super) enum Seeds {

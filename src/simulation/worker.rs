@@ -10,7 +10,7 @@ use super::world::{ClientSide, World};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tidegate_brokers::pool::{LateAnswer, Pool, Slot};
 use tidegate_relay::relay::socketless::{
@@ -49,7 +49,7 @@ pub(super) struct Worker {
     /// The listener's pool, and then its fallback.
     pools: Vec<SocketlessPool>,
     /// The pool that a reload has given the listener instead.
-    pub(super) new_pool: OnceLock<SocketlessPool>,
+    pub(super) new_pool: Mutex<Option<Arc<SocketlessPool>>>,
     /// By the key in the registry.
     relayed: Mutex<Vec<Option<Relayed>>>,
 }
@@ -68,7 +68,7 @@ impl Worker {
             thread,
             listener: Arc::new(listener),
             pools,
-            new_pool: OnceLock::new(),
+            new_pool: Mutex::default(),
             relayed: Mutex::default(),
         });
         worker.thread.spawn(Arc::clone(&worker).follow_orders());
@@ -116,7 +116,8 @@ impl Worker {
                 (device.gives_up == LinkEnd::InOrder).then_some(EarlyPacket::Disconnect),
             )
         };
-        let pools = self.new_pool.get().map_or(&self.pools[..], std::slice::from_ref);
+        let new_pool = self.new_pool.lock().clone();
+        let pools = new_pool.as_deref().map_or(&self.pools[..], std::slice::from_ref);
         let found = connection.search(&connect, pools, &dialer, client_end.shared()).await;
         let Some((slot, SimulatedLink { side: Some(broker), .. })) = found else {
             return connection.conclude(None, false);

@@ -6,6 +6,8 @@
 //! its client id, on whichever member it comes back.
 //!
 //! A client that does not come back is no evidence. The brake waits for such clients for a limited time in all, and never pauses for them.
+//! If that time ends while all clients that did come back have failed, it closes one more client and
+//! waits again.
 //!
 //! A denied login counts only in a job that [need not run](JobCause::is_optional). In the others, a
 //! few expired passwords would keep the whole fleet on a broker that is dead or cut off.
@@ -74,6 +76,9 @@ pub struct MoveBrake {
     /// Clients that were closed and have not got in.
     under_way: usize,
     under_way_max: usize,
+    /// The limit while no client has got in: [`FIRST_CLIENTS`], and one more for each wait that has
+    /// shown only failures.
+    first_clients: usize,
     arrived: usize,
     /// How much longer the job may wait for clients that have not come back.
     patience: Duration,
@@ -96,6 +101,7 @@ impl MoveBrake {
             readmitted: Vec::new(),
             under_way: 0,
             under_way_max: FIRST_CLIENTS,
+            first_clients: FIRST_CLIENTS,
             arrived: 0,
             patience: cause.patience(),
             returned: VecDeque::new(),
@@ -192,7 +198,19 @@ impl MoveBrake {
         if self.under_way >= self.under_way_max {
             self.patience = self.patience.saturating_sub(step);
         }
-        if self.patience.is_zero() {
+        if self.patience.is_zero() && self.under_way_max != usize::MAX {
+            self.end_wait();
+        }
+    }
+
+    /// Stops waiting for the clients that have not come back. If all that came back have failed,
+    /// they are only too few for a pause, and lifting the limit would lock the whole fleet out.
+    fn end_wait(&mut self) {
+        if self.arrived == 0 && self.unserved() > 0 {
+            self.first_clients += 1;
+            self.under_way_max = self.first_clients;
+            self.patience = self.cause.patience();
+        } else {
             self.under_way_max = usize::MAX;
         }
     }
@@ -219,7 +237,8 @@ impl MoveBrake {
 
     /// Whether the first clients have yet to show that they get in.
     pub const fn awaits_first_clients(&self) -> bool {
-        self.under_way_max == FIRST_CLIENTS && (self.arrived < FIRST_CLIENTS || self.denied > 0)
+        self.under_way_max == self.first_clients
+            && (self.arrived < FIRST_CLIENTS || self.denied > 0)
     }
 
     /// Whether a job with so few clients that all were among the first still waits for their logins.

@@ -181,9 +181,38 @@ fn a_few_expired_passwords_do_not_pause_a_job_that_need_not_run() {
 }
 
 #[test]
-fn two_clients_that_are_locked_out_do_not_pause_a_fleet_that_changes_its_ids() {
+fn a_brake_that_has_only_seen_failures_closes_one_more_client_after_each_wait() {
     let fate = |client| if client < 2 { Fate::Out(10) } else { Fate::Away };
+    let mut run = Run::new();
+    assert_eq!([29, 35, 65, 95].map(|second| run.until(second, fate)), [3, 4, 5, 6]);
+    assert!(run.brake.pause().is_none() && run.brake.awaits_first_clients());
+    assert!(run.until(155, |_| Fate::In(10)) > 1000, "clients get in");
+}
+
+#[test]
+fn a_sleeping_client_among_denied_ones_does_not_open_the_brake() {
+    for cause in [JobCause::Fallback, JobCause::Level, JobCause::Rules] {
+        let mut run = Run::of(cause);
+        let fate = |client| if client == 1 { Fate::Away } else { Fate::Expired(10, 11) };
+        assert_eq!(run.until(80, fate), FIRST_CLIENTS + 1);
+        assert!(run.brake.pause().is_some_and(|pause| pause.has_denials));
+    }
+}
+
+#[test]
+fn a_client_that_gets_in_ends_the_wait_as_if_none_had_failed() {
+    let fate = |client| match client {
+        0 => Fate::Out(10),
+        1 => Fate::In(10),
+        _ => Fate::Away,
+    };
     assert!(Run::new().until(35, fate) > 1000);
+}
+
+#[test]
+fn denials_do_not_slow_a_job_that_has_to_run_when_its_fleet_changes_ids() {
+    let fate = |client| if client < 2 { Fate::Expired(10, 11) } else { Fate::Away };
+    assert!(Run::of(JobCause::EndpointDown).until(8, fate) > 1000);
 }
 
 #[test]
