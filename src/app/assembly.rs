@@ -78,6 +78,7 @@ impl Assembly {
             wills: Arc::clone(&self.wills),
             orders,
             resolver: Arc::clone(&self.pool_deps.resolver),
+            member_name: Arc::default(),
             network: None,
         }
     }

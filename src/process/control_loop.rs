@@ -7,8 +7,7 @@ use super::reload::Reloader;
 use super::signals::ReceivedSignals;
 use super::systemd::notify;
 use super::systemd::service::ReloadSocket;
-use super::upgrade::migration::MigrationSender;
-use super::upgrade::upgrader::Upgrader;
+use super::upgrade::upgrader::{Replaced, Upgrader};
 use crate::running::active_config::ReloadRequest;
 use tidegate_api::orders::ReloadOrder;
 use tidegate_runtime::tasks::{TaskThread, Tasks};
@@ -50,13 +49,13 @@ impl ControlLoop {
         let replaced = tokio::select! {
             () = self.stop.cancelled() => None,
             () = self.shutdown.until_drained() => None,
-            sender = self.changes.run(self.shutdown.signals.clone()) => Some(sender),
+            replaced = self.changes.run(self.shutdown.signals.clone()) => Some(replaced),
             () = self.shutdown.feed_watchdog(|| true) => None,
         };
-        if let Some(sender) = replaced {
+        if let Some(replaced) = replaced {
             // The new process has this instance's name, its sockets and the admin API.
             self.cluster_tasks.end.cancel();
-            self.serve_remaining(sender).await;
+            self.serve_remaining(replaced).await;
             self.stop.cancel();
             return;
         }
@@ -70,7 +69,7 @@ impl ControlLoop {
     }
 
     /// Serves the remaining connections. One signal, even before the takeover, closes them as in a drain, a second one at once.
-    async fn serve_remaining(&mut self, sender: MigrationSender) {
+    async fn serve_remaining(&mut self, replaced: Replaced) {
         let Self { changes, shutdown, stop, reload_socket, .. } = self;
         let was_signalled = !shutdown.lifecycle.phase.borrow().is_ready();
         let first_signal = || async {
@@ -91,7 +90,7 @@ impl ControlLoop {
         let (api, lifecycle) = (&changes.admin.backend, &shutdown.lifecycle);
         tokio::select! {
             () = stop.cancelled() => {}
-            () = changes.upgrader.serve_remaining(sender, api, lifecycle, first_signal()) => {}
+            () = changes.upgrader.serve_remaining(replaced, api, lifecycle, first_signal()) => {}
             () = at_once => {}
             never = changes.reloader.files.run() => match never {},
             () = shutdown.feed_watchdog(is_watched) => {}
@@ -101,7 +100,7 @@ impl ControlLoop {
 
 impl ChangeLoop {
     /// Runs until a new process has taken over. The result moves the connections there.
-    async fn run(&mut self, mut signals: ReceivedSignals) -> MigrationSender {
+    async fn run(&mut self, mut signals: ReceivedSignals) -> Replaced {
         let Self { listeners, admin, requests, reloader, upgrader } = self;
         let mut accepts = true;
         loop {
@@ -123,7 +122,7 @@ impl ChangeLoop {
                         never = reloader.files.run() => match never {},
                     };
                     match handed_over {
-                        Ok(sender) => return sender,
+                        Ok(replaced) => return replaced,
                         Err(error) => tracing::warn!(%error, "the new process has failed; this one continues"),
                     }
                     continue;

@@ -8,14 +8,15 @@ use super::pool_set::PoolSet;
 use super::pools::{RunningPool, SharedResolver};
 use super::tier::Tier;
 use crate::release::{self, VERSION};
+use parking_lot::Mutex;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_brokers::pool::Pool;
 use tidegate_gossip::{
-    self as cluster, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide,
-    PublishedAddresses, RejectReason, Seed, SeedError, SeedResolver,
+    self as cluster, Cluster, ClusterError, FactSource, OwnInfo, PoolSide, PublishedAddresses,
+    RejectReason, Seed, SeedError, SeedResolver,
 };
 use tidegate_relay::relay::AbuseTracker;
 use tidegate_relay::wills::Wills;
@@ -23,6 +24,7 @@ use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::orders::Orders;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::members::own_record::PoolReport;
+use tidegate_tier::members::view::ClusterView;
 
 /// The parts of an instance that exchange their state with the other members.
 #[derive(Clone)]
@@ -33,6 +35,8 @@ pub(crate) struct ClusterLink {
     pub(crate) wills: Arc<Wills>,
     pub(crate) orders: Orders,
     pub(crate) resolver: SharedResolver,
+    /// The member as which this process acts. An upgrade gives the old process another one.
+    pub(crate) member_name: Arc<Mutex<String>>,
     /// `None` outside the simulation.
     pub(crate) network: Option<Arc<dyn cluster::VirtualNetwork>>,
 }
@@ -46,9 +50,36 @@ impl ClusterLink {
         socket: Option<UdpSocket>,
         tasks: &Tasks,
     ) -> Result<Cluster, ClusterError> {
-        let Self { pools, abuse_tracker, wills, orders, resolver, network, .. } = self;
-        let serving = Arc::clone(wills);
-        orders.book().set_member(name);
+        self.act_as(name);
+        let cluster = self.spawn_member(settings, name, socket, tasks).await?;
+        self.attach(&cluster, tasks);
+        Ok(cluster)
+    }
+
+    /// Makes this process act as another of its members, whose view the pools then follow.
+    pub(crate) fn switch_to(&self, cluster: &Cluster, tasks: &Tasks) {
+        let view = Arc::clone(&cluster.view().borrow());
+        self.act_as(&view.own_id);
+        self.apply_view(&view);
+        self.attach(cluster, tasks);
+    }
+
+    fn act_as(&self, name: &str) {
+        self.orders.book().set_member(name);
+        name.clone_into(&mut self.member_name.lock());
+    }
+
+    /// Starts a member that publishes the state of this process. Its view has no effect unless the
+    /// process acts as that member.
+    pub(crate) async fn spawn_member(
+        &self,
+        settings: cluster::Settings,
+        name: &str,
+        socket: Option<UdpSocket>,
+        tasks: &Tasks,
+    ) -> Result<Cluster, ClusterError> {
+        let Self { pools, wills, orders, resolver, network, .. } = self;
+        let (serving, link) = (Arc::clone(wills), self.clone());
         let own = OwnInfo {
             name: name.to_owned(),
             release: VERSION.to_owned(),
@@ -58,25 +89,47 @@ impl ClusterLink {
             socket: socket.map(Arc::new),
             network: network.clone(),
         };
-        let cluster = Cluster::spawn(
+        Cluster::spawn(
             settings,
             own,
             seed_resolver(Arc::clone(resolver)),
             PoolSide {
                 facts: fact_source(self.clone()),
-                counts: count_sink(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
+                counts: Arc::new(move |view| link.apply_view(view)),
                 urgent: Arc::new(move |inquiry| serving.serve(inquiry)),
                 published: published_addresses(pools.clone()),
             },
             tasks,
         )
-        .await?;
+        .await
+    }
+
+    /// Lets holds, jobs and the tier's name use this membership.
+    fn attach(&self, cluster: &Cluster, tasks: &Tasks) {
+        let Self { pools, wills, .. } = self;
         wills.membership.join(cluster.clone());
         tasks.spawn(log_problems(cluster.clone()));
         tasks.spawn(Arc::clone(pools.jobs()).connect(cluster.clone()));
         tasks.spawn(Arc::clone(pools.name()).connect(cluster.clone()));
         tasks.spawn(self.publish_violations_and_access_control(cluster.clone()));
-        Ok(cluster)
+    }
+
+    /// Passes the members' counts directly to the pools, without waking a task. Returns whether
+    /// clients may have to wait for the next ones.
+    fn apply_view(&self, view: &ClusterView) -> bool {
+        // In an upgrade the process has two members, and the view of the other one lacks counts.
+        if *view.own_id != **self.member_name.lock() {
+            return false;
+        }
+        let records = view.counting().flat_map(|member| member.pools.values());
+        self.abuse_tracker
+            .receive_reports(records.flat_map(|held| &held.record.facts.source_usage.violations));
+        self.wills.apply_view(view);
+        let mut needs_prompt_news = false;
+        for running in self.pools.load().counted() {
+            needs_prompt_news |= running.pool.apply_cluster_view(view);
+        }
+        needs_prompt_news
     }
 
     /// Sends changed violations and access control to the other members, once per push.
@@ -153,21 +206,6 @@ fn fact_source(link: ClusterLink) -> FactSource {
             }
         }
         reports
-    })
-}
-
-/// Passes the counts directly to the pools, without waking a task.
-fn count_sink(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Wills>) -> CountSink {
-    Arc::new(move |view| {
-        let records = view.counting().flat_map(|member| member.pools.values());
-        abuse_tracker
-            .receive_reports(records.flat_map(|held| &held.record.facts.source_usage.violations));
-        wills.apply_view(view);
-        let mut needs_prompt_news = false;
-        for running in pools.load().counted() {
-            needs_prompt_news |= running.pool.apply_cluster_view(view);
-        }
-        needs_prompt_news
     })
 }
 

@@ -1,5 +1,6 @@
 //! Tests: the budget for new connections and the limits for each source hold over the tier, while members come and go.
 
+use super::devices::Device;
 use super::threads::{Ms, now_ms, sleep_ms};
 use super::world::{Setup, World};
 use parking_lot::Mutex;
@@ -221,6 +222,34 @@ fn a_source_keeps_its_connection_limit_and_a_dead_members_part_is_freed() {
             sleep_ms(2000).await;
             let is_open = world.process(0).pool().source_limiter().open(GREEDY, max);
             assert!(bounds.contains(&(held + u32::from(is_open))), "{held} of {max} after a start");
+        });
+    }
+}
+
+/// Clients wait up to a second for room, so they fill any gap in the counts, however short.
+#[test]
+fn an_upgrade_lets_nobody_into_a_pool_at_max_connections() {
+    for seed in 0..12 {
+        let instances = [3, 1, 2][seed % 3];
+        let pool_settings = "max_connections = 40".to_owned();
+        let setup = Setup { pool_settings, ..Setup::new(seed as u64, instances, 3) };
+        setup.run(async move |world| {
+            // Connections with TLS stay in the old process, and the others move.
+            let device = |id| Device { has_tls: id % 4 == 0, ..Device::plain(id) };
+            for id in 0..180 {
+                world.arrive(device(id), None);
+                sleep_ms(20).await;
+            }
+            let open = || world.brokers.lock().open_links().count();
+            let before = open();
+            assert!(before >= 120, "the pool is full");
+            if seed >= 6 && instances == 3 {
+                // The new process waits for this member.
+                world.stall(2, 400);
+            }
+            world.upgrade(0).await;
+            sleep_ms(2000).await;
+            assert!(open() <= before, "seed {seed}: {before} connections become {}", open());
         });
     }
 }

@@ -10,6 +10,7 @@ use crate::admin::{self, AdminApi};
 use crate::app::assembly::{Assembly, will_host};
 use crate::config::{self, Config, Environment};
 use crate::process::lifecycle::Lifecycle;
+use crate::process::upgrade::migration::CountOverlap;
 use crate::process::upgrade::upgrader::Upgrader;
 use crate::running::active_config::ActiveConfig;
 use crate::running::cluster_link::ClusterLink;
@@ -398,25 +399,28 @@ impl Process {
         self.lifecycle.stop_accepting.cancel();
         self.upgrader.suspend_queries().await;
         self.bound.lock().take();
+        let tasks = Tasks::default().on(self.threads.control.clone());
+        let old_member = self.upgrader.join_as_old_process(tasks).await.unwrap();
+        *self.bound.lock() = Some(old_member.cluster.addr());
         starting
             .link
             .orders
             .restore(Vec::clone(&self.upgrader.link.orders.now().all), &LiftedOrders::default());
-        let new = Arc::new(starting.join(number, Some(self.upgrader.members())).await);
+        let members = self.upgrader.members(Some(&old_member));
+        let overlap = CountOverlap::new(members.len() + 1, self.upgrader.tasks.clone());
+        let new = Arc::new(starting.join(number, Some(members)).await);
         // It starts its listeners and its admin API, and reports that it serves.
         sleep_ms(20).await;
+        self.upgrader.act_as_old_process(Some(&old_member));
         self.cluster_tasks.end.cancel();
         let (old, successor) = (Arc::clone(self), Arc::clone(&new.worker));
         self.threads.control.spawn(async move {
-            let tasks = Tasks::default().on(old.threads.control.clone());
-            let cluster =
-                old.upgrader.join_as_old_process(&old.api, &old.lifecycle, &tasks).await.unwrap();
-            *old.bound.lock() = Some(cluster.addr());
+            old.upgrader.serve_as_old_process(Some(&old_member), &old.api, &old.lifecycle).await;
             assert!(!old.lifecycle.phase.borrow().is_ready(), "it would report that it is alone");
-            old.worker.move_to(&successor).await;
+            old.worker.move_to(&successor, &overlap).await;
             let over = old.lifecycle.active_config.borrow().config.instance.handover_drain;
             old.lifecycle.close_remaining(over).await;
-            old.exit(&cluster).await;
+            old.exit(&old_member.cluster).await;
         });
         new
     }

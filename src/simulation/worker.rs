@@ -7,6 +7,7 @@ use super::incidents::BAD_PASSWORD;
 use super::logins::{Answer, Login, NOT_AUTHORIZED, Refusal};
 use super::threads::{Ms, SimulatedThread, charge, now_ms, sleep_ms, time_in_queue};
 use super::world::{ClientSide, World};
+use crate::process::upgrade::migration::CountOverlap;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -164,7 +165,7 @@ impl Worker {
     }
 
     /// Moves the connections without TLS to the worker of a new process.
-    pub(super) async fn move_to(&self, new: &Arc<Self>) {
+    pub(super) async fn move_to(&self, new: &Arc<Self>, overlap: &CountOverlap) {
         let count = u32::try_from(self.relayed.lock().len()).unwrap();
         for key in 0..count {
             let may_move = |relayed: &mut Relayed| {
@@ -172,8 +173,10 @@ impl Worker {
                 !has_tls && relayed.broker.is_open() && relayed.connection.may_move()
             };
             if let Some(Relayed { broker, slot, connection, client }) = self.take(key, may_move) {
-                let slot =
-                    new.pool().adopt(slot.endpoint(), slot.why(), slot.pick_context()).unwrap();
+                let former = slot;
+                let slot = new.pool().adopt(former.endpoint(), former.why(), former.pick_context());
+                let slot = slot.unwrap();
+                overlap.release_later(former);
                 let connection = new.listener.adopt(&connection);
                 broker.change(|link| (link.process, link.key) = (new.process, connection.key()));
                 new.keep(Relayed { broker, slot, connection, client });

@@ -188,8 +188,10 @@ impl Core {
             ClusterCommand::AnnounceLeaving => self.protocol.set_phase(MemberPhase::Leaving, now()),
             ClusterCommand::Resume => self.protocol.resume(now()),
             ClusterCommand::Contact(addrs) => {
+                // A task that has just started has not read the pools yet.
+                self.push_if_due();
                 for addr in addrs {
-                    self.protocol.contact(addr, now());
+                    self.protocol.introduce_to(addr, now());
                 }
             }
             ClusterCommand::Inquire { text, to, timeout, requester } => {

@@ -291,7 +291,8 @@ impl Cluster {
             .map_err(|_| ClusterError::Busy)
     }
 
-    /// Makes itself known to the members at these addresses now. Otherwise gossip finds them a little later.
+    /// Sends this member's record to the members at these addresses now. Otherwise gossip finds them
+    /// a little later.
     pub fn contact(&self, addrs: Vec<SocketAddr>) {
         self.inner.commands.try_send(ClusterCommand::Contact(addrs)).ok();
     }

@@ -17,4 +17,4 @@ pub(crate) use messages::{
 };
 pub use new_process::HandoverError;
 pub(crate) use new_process::{InheritedSockets, OldProcess, OldProcessEvent};
-pub(crate) use old_process::{HandoverSocket, NewProcess, OutgoingSockets};
+pub(crate) use old_process::{HandoverSocket, NewProcess, OutgoingSockets, SentConnections};

@@ -13,7 +13,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_relay::relay::{MigratedConnection, POSITION_LAYOUT, Sockets};
+use tidegate_relay::relay::{MigratedConnection, MovedConnection, POSITION_LAYOUT, Sockets};
 use tidegate_relay::wills::{ExportedWill, SuccessorLink, Wills};
 use tidegate_tls as tls;
 use tokio::net::UnixListener;
@@ -187,11 +187,11 @@ impl NewProcess {
         }
     }
 
-    /// Passes on up to [`NewProcess::CONNECTIONS`] connections. Returns refused ones, and no `Self` if it takes no more. Blocks.
+    /// Passes on up to [`NewProcess::CONNECTIONS`] connections. Returns no `Self` if it takes no more. Blocks.
     pub(crate) fn send_connections(
         self,
         migrated: Vec<MigratedConnection>,
-    ) -> (Option<Self>, Vec<MigratedConnection>) {
+    ) -> (Option<Self>, SentConnections) {
         let state = migrated.iter().map(|migrated| migrated.state.clone());
         let sockets = migrated.iter().flat_map(|migrated| {
             let Sockets { client, broker } = &migrated.sockets;
@@ -199,10 +199,16 @@ impl NewProcess {
         });
         let (state, sockets) =
             (HandoverMessage::Connections(state.collect()), sockets.collect::<Vec<_>>());
-        match self.transfer(&state, &sockets) {
-            (new_process, Some(refused)) => (new_process, select_at(&refused, migrated)),
-            (new_process, None) => (new_process, migrated),
+        let (new_process, refused) = self.transfer(&state, &sockets);
+        let mut sent = SentConnections::default();
+        for (index, migrated) in migrated.into_iter().enumerate() {
+            if refused.as_ref().is_none_or(|refused| refused.contains(&index)) {
+                sent.refused.push(migrated);
+            } else {
+                sent.taken.push(migrated.into_counts());
+            }
         }
+        (new_process, sent)
     }
 
     /// Passes on up to [`NewProcess::WILLS`] held wills. `false`: it has not taken them. Blocks.
@@ -273,10 +279,12 @@ impl NewProcess {
     }
 }
 
-fn select_at(indices: &[usize], migrated: Vec<MigratedConnection>) -> Vec<MigratedConnection> {
-    let numbered = migrated.into_iter().enumerate();
-    let refused = numbered.filter(|(index, _)| indices.contains(index));
-    refused.map(|(_, migrated)| migrated).collect()
+/// What has become of a batch of connections.
+#[derive(Debug, Default)]
+pub(crate) struct SentConnections {
+    /// The connections that the new process serves now. Their sockets are closed here.
+    pub(crate) taken: Vec<MovedConnection>,
+    pub(crate) refused: Vec<MigratedConnection>,
 }
 
 #[cfg(test)]

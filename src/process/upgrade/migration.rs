@@ -1,7 +1,7 @@
 //! Moves connections from the old process to the new one, some at a time. Each connection belongs to one process at any time: it stops in
 //! the old one between two reads, and continues in the new one after its confirmation, or else in the old one.
 
-use crate::process::handover::{NewProcess, OldProcess, OldProcessEvent};
+use crate::process::handover::{NewProcess, OldProcess, OldProcessEvent, SentConnections};
 use crate::process::listener_set::Adopter;
 use crate::process::systemd::notify;
 use crate::running::phase::PhaseReceiver;
@@ -13,6 +13,8 @@ use tidegate_relay::relay::{
     Sockets,
 };
 use tidegate_relay::wills::{ExportedWill, Wills};
+use tidegate_runtime::tasks::Tasks;
+use tidegate_tier::members::timing;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -24,6 +26,31 @@ const WORKER_TIMEOUT: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
+/// Keeps moved connections in this process's counts until the members have the new process's. Each
+/// process paces its own records, so a member could otherwise see the loss first, and fill the gap.
+#[derive(Debug)]
+pub(crate) struct CountOverlap {
+    span: Duration,
+    tasks: Tasks,
+}
+
+impl CountOverlap {
+    /// `members`: the size of the tier, with both processes.
+    pub(crate) fn new(members: usize, tasks: Tasks) -> Self {
+        // A record waits for one gap at most, and for another one until it is read.
+        Self { span: 2 * timing::gap(members), tasks }
+    }
+
+    /// Drops `counts` after the overlap.
+    pub(crate) fn release_later(&self, counts: impl Send + 'static) {
+        let until = Instant::now() + self.span;
+        self.tasks.spawn(async move {
+            sleep_until(until).await;
+            drop(counts);
+        });
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct MigrationSender {
     /// `None`: the new process takes no more connections.
@@ -34,6 +61,7 @@ pub(crate) struct MigrationSender {
     /// Held wills that have to move, because the new process is of an earlier release and there is no cluster.
     wills: Option<Arc<Wills>>,
     sink: MigrationSink,
+    overlap: CountOverlap,
     /// Connections that have left their worker. If this queue is full, further ones stay with their worker and are tried again.
     queue: mpsc::Receiver<MigratedConnection>,
     /// Connections moved since the last log line.
@@ -46,6 +74,7 @@ impl MigrationSender {
         registries: Vec<Arc<ConnectionRegistry>>,
         adopter: Adopter,
         mut wills: Option<Arc<Wills>>,
+        overlap: CountOverlap,
     ) -> Self {
         let (to, queue) = mpsc::channel(NewProcess::CONNECTIONS);
         let sink = MigrationSink { to, supports_positions: new_process.reads_positions() };
@@ -53,7 +82,7 @@ impl MigrationSender {
             wills.stop_holding();
         }
         let new_process = Some(new_process);
-        Self { new_process, registries, adopter, wills, sink, queue, moved: 0 }
+        Self { new_process, registries, adopter, wills, sink, overlap, queue, moved: 0 }
     }
 
     /// Runs forever: connections that wait for a broker or for a slow peer move as soon as they can.
@@ -124,16 +153,16 @@ impl MigrationSender {
     }
 
     async fn send_connections(&mut self, migrated: Vec<MigratedConnection>) {
-        let count = migrated.len();
-        let Some(new_process) = self.new_process.take_if(|_| count > 0) else {
+        let Some(new_process) = self.new_process.take_if(|_| !migrated.is_empty()) else {
             return;
         };
         let sending = tokio::task::spawn_blocking(move || new_process.send_connections(migrated));
         // The task cannot panic.
-        let Ok((new_process, refused)) = sending.await else {
+        let Ok((new_process, SentConnections { taken, refused })) = sending.await else {
             return;
         };
-        self.moved += count - refused.len();
+        self.moved += taken.len();
+        self.overlap.release_later(taken);
         for migrated in refused {
             self.adopter.adopt(migrated);
         }

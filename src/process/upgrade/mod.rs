@@ -5,5 +5,6 @@
 //! and `closing::drain` closes the others over time. Under systemd, `cli::service` starts the new process.
 
 pub(crate) mod migration;
+mod old_member;
 pub(crate) mod takeover;
 pub(crate) mod upgrader;

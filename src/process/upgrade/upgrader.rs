@@ -1,6 +1,7 @@
 //! The steps of an upgrade in the old process. The messages are in [`crate::process::handover`].
 
-use super::migration::MigrationSender;
+use super::migration::{CountOverlap, MigrationSender};
+use super::old_member::OldMember;
 use crate::admin::AdminApi;
 use crate::admin::history::MetricHistory;
 use crate::admin::members::serve_members;
@@ -23,14 +24,13 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_gossip::{Cluster, Seed};
+use tidegate_gossip::Cluster;
 use tidegate_relay::relay::POSITION_LAYOUT;
 use tidegate_relay::wills::{SuccessorLink, Wills};
 use tidegate_runtime::log::recorder;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::health::snapshot::EndpointState;
-use tidegate_tier::members::view::old_process_prefix;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
@@ -79,6 +79,13 @@ pub(crate) struct Upgrader {
     pub(crate) tasks: Tasks,
 }
 
+/// What a process needs after a new one has taken over.
+pub(crate) struct Replaced {
+    sender: MigrationSender,
+    /// `None`: there is no cluster, or this process could not join it again.
+    old_member: Option<OldMember>,
+}
+
 impl Upgrader {
     /// Waits for a new process.
     pub(crate) async fn accept(&self) -> UnixStream {
@@ -104,7 +111,7 @@ impl Upgrader {
         admin: &mut AdminServer,
         names: &mut NameServer,
         reloads: &mut mpsc::Receiver<ReloadRequest>,
-    ) -> io::Result<MigrationSender> {
+    ) -> io::Result<Replaced> {
         if !self.phase.borrow().is_ready() {
             let refuse = || NewProcess::refuse(stream, "it is shutting down");
             return Err(tokio::task::spawn_blocking(refuse).await.map_err(io::Error::other)?);
@@ -138,7 +145,8 @@ impl Upgrader {
         admin.handle.pause();
         self.suspend_queries().await;
         let gossip = cluster.as_ref().and_then(Cluster::release_socket);
-        let inherited_state = self.inherited_state();
+        let old_member = self.join_as_old_process(Tasks::default()).await;
+        let inherited_state = self.inherited_state(old_member.as_ref());
         let serving = tokio::task::spawn_blocking(move || new_process.hand_over(inherited_state));
         let served = serving.await.unwrap_or_else(|error| Err(io::Error::other(error)));
         let mut new_process = match served {
@@ -150,6 +158,9 @@ impl Upgrader {
                 self.link.wills.membership.resume();
                 listeners.resume();
                 admin.resume().await;
+                if let Some(old_member) = old_member {
+                    old_member.leave().await;
+                }
                 return Err(error);
             }
         };
@@ -157,13 +168,15 @@ impl Upgrader {
             listeners.worker_slots.iter().map(|slot| Arc::clone(&slot.registry)).collect();
         let adopter = listeners.adopter();
         let exported = self.pass_on_wills(new_process.link.take(), cluster.is_none());
-        let sender = MigrationSender::new(new_process, registries, adopter, exported);
+        let overlap = CountOverlap::new(self.members(None).len() + 2, self.tasks.clone());
+        let sender = MigrationSender::new(new_process, registries, adopter, exported, overlap);
+        self.act_as_old_process(old_member.as_ref());
         tracing::info!("new process took over; draining the connections that cannot be moved");
         // If the new process dies, the next one can bind the addresses.
         listeners.close();
         names.stop();
         (self.socket, admin.socket) = (None, None);
-        Ok(sender)
+        Ok(Replaced { sender, old_member })
     }
 
     /// Keeps the holds of this process within reach of their clients. Returns them if they have to move for that.
@@ -203,9 +216,10 @@ impl Upgrader {
     }
 
     /// The addresses of the other members, which a new process contacts.
-    pub(crate) fn members(&self) -> Vec<SocketAddr> {
+    pub(crate) fn members(&self, old_member: Option<&OldMember>) -> Vec<SocketAddr> {
         let view = self.cluster.as_ref().map(|cluster| Arc::clone(&cluster.view().borrow()));
-        view.iter().flat_map(|view| view.counting()).map(|member| member.addr).collect()
+        let others = view.iter().flat_map(|view| view.counting()).map(|member| member.addr);
+        others.chain(old_member.map(|member| member.cluster.addr())).collect()
     }
 
     /// The new process is about to get the cluster's socket. Until this one has joined again, its queries about holds wait.
@@ -215,7 +229,7 @@ impl Upgrader {
         tokio::task::yield_now().await;
     }
 
-    fn inherited_state(&self) -> InheritedState {
+    fn inherited_state(&self, old_member: Option<&OldMember>) -> InheritedState {
         let now = Instant::now().into_std();
         let mut ejected = Vec::new();
         for running in &self.link.pools.load().current {
@@ -241,7 +255,7 @@ impl Upgrader {
             passes_wills: true,
             links_wills: true,
             name_members: self.link.pools.name().roster().export(now),
-            members: self.members(),
+            members: self.members(old_member),
         };
         // The history gets the bytes that are left in the message.
         let rest = serde_json::to_vec(&state).map_or(usize::MAX, |rest| rest.len());
@@ -252,13 +266,12 @@ impl Upgrader {
     /// Serves the remaining connections, and drains them once `drain_signal` is ready. The cluster counts them under another name.
     pub(crate) async fn serve_remaining(
         &self,
-        mut sender: MigrationSender,
+        Replaced { mut sender, old_member }: Replaced,
         api: &AdminApi,
         lifecycle: &Lifecycle,
         drain_signal: impl Future<Output = ()>,
     ) {
-        let tasks = Tasks::default();
-        let cluster = self.join_as_old_process(api, lifecycle, &tasks).await;
+        self.serve_as_old_process(old_member.as_ref(), api, lifecycle).await;
         let over = self.active_config.borrow().config.instance.handover_drain;
         let all_moved = Notify::new();
         let migrate = async {
@@ -271,7 +284,7 @@ impl Upgrader {
             all_moved.notified().await;
             lifecycle.close_remaining(over).await;
             // Without a cluster, the holds of a still older process are only found through this one.
-            while cluster.is_none() && self.link.wills.has_predecessor() {
+            while old_member.is_none() && self.link.wills.has_predecessor() {
                 sleep(PREDECESSOR_POLL_INTERVAL).await;
             }
         };
@@ -286,49 +299,49 @@ impl Upgrader {
             () = end => {}
             () = migrate => {}
         }
-        if let Some(cluster) = cluster {
-            cluster.leave().await;
+        if let Some(old_member) = old_member {
+            old_member.leave().await;
         }
-        tasks.end.cancel();
     }
 
-    /// Stops being ready, and joins the cluster as a member that leaves, with the new process as a seed.
-    pub(crate) async fn join_as_old_process(
+    /// Joins the cluster a second time, as a member that leaves. Call it before the new process
+    /// gets the instance's name.
+    pub(crate) async fn join_as_old_process(&self, tasks: Tasks) -> Option<OldMember> {
+        let config = Arc::clone(&self.active_config.borrow());
+        let new_process = self.cluster.as_ref()?.addr();
+        OldMember::join(&self.link, &config.config, new_process, self.members(None), tasks).await
+    }
+
+    /// Switches to the second membership. Call it before the first one ends, whose last view is
+    /// empty and would let waiting clients into a full pool.
+    pub(crate) fn act_as_old_process(&self, old_member: Option<&OldMember>) {
+        match old_member {
+            Some(OldMember { cluster, tasks }) => self.link.switch_to(cluster, tasks),
+            None => self.link.wills.membership.resume(),
+        }
+    }
+
+    /// Stops being ready, and connects queries, bans and pools to the second membership.
+    pub(crate) async fn serve_as_old_process(
         &self,
+        old_member: Option<&OldMember>,
         api: &AdminApi,
         lifecycle: &Lifecycle,
-        tasks: &Tasks,
-    ) -> Option<Cluster> {
+    ) {
         lifecycle.mark_replaced();
-        let config = self.active_config.borrow().config.clone();
-        let mut settings = config.cluster?;
-        let new_process = self.cluster.as_ref()?.addr();
-        let seed = Seed::Host { host: new_process.ip().to_string(), port: new_process.port() };
-        settings.seeds.insert(0, seed);
-        settings.bind.set_port(0);
-        settings.advertise = None;
-        // There may be several old processes.
-        let name =
-            format!("{}{:04x}", old_process_prefix(&config.instance.name), fastrand::u16(..));
-        let cluster = match self.link.join(settings, &name, None, tasks).await {
-            Ok(cluster) => cluster,
-            Err(error) => {
-                self.link.wills.membership.resume();
-                tracing::warn!(%error, "cannot report the remaining connections to the other instances");
-                return None;
-            }
+        let Some(OldMember { cluster, tasks }) = old_member else {
+            return;
         };
-        serve_members(&cluster, api, tasks).await;
+        serve_members(cluster, api, tasks).await;
         // The cluster's bans now arrive here. They also apply to the remaining connections.
         let tier = Tier::new(self.link.orders.clone(), cluster.clone());
         self.ban_tasks.end.cancel();
         Bans { tier: tier.clone(), ..self.bans.clone() }.start(&self.closer_tasks);
-        // This fails if the cluster's queue is full, and does no harm.
-        cluster.announce_leaving().ok();
         for running in &self.link.pools.now().current {
             cluster_link::connect(running, &tier);
+            // The changes since this member joined were reported to the former one.
+            running.pool.changed().notify_one();
         }
-        Some(cluster)
     }
 }
 

@@ -40,6 +40,18 @@ impl MigratedConnection {
     pub const fn arrived(state: ConnectionState, sockets: Sockets, slot: Slot) -> Self {
         Self { state, sockets, slot, counted: None }
     }
+
+    /// Closes this process's copies of the sockets, once another process serves the connection.
+    pub fn into_counts(self) -> MovedConnection {
+        MovedConnection { _slot: self.slot, _counted: self.counted }
+    }
+}
+
+/// Counts a connection that has moved to another process, at its broker and as open, until dropped.
+#[derive(Debug)]
+pub struct MovedConnection {
+    _slot: Slot,
+    _counted: Option<MigrationGuard>,
 }
 
 impl MigrationGuard {

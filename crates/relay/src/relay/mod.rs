@@ -57,7 +57,7 @@ pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, Work
 pub use kernel::bound_unsent;
 pub use kernel::keepalive::{disable_keep_alive, keep_alive};
 pub use memory_pressure::{HoldingConnection, MemoryPressure};
-pub use migration::{ConnectionState, MigratedConnection, Sockets};
+pub use migration::{ConnectionState, MigratedConnection, MovedConnection, Sockets};
 pub use position::POSITION_LAYOUT;
 pub use registry::{ConnectionRegistry, MigrationSink};
 pub use settings::{

@@ -199,6 +199,16 @@ impl MemberProtocol {
         }
     }
 
+    /// Contacts a member that a process of this instance already knows. The complete record goes
+    /// first, so that the member never counts this one without its connections.
+    pub fn introduce_to(&mut self, addr: SocketAddr, now: Instant) {
+        if addr != self.own_record.addr() {
+            let record = self.own_record.complete_record(now);
+            self.send(Message::Push(record), vec![addr]);
+        }
+        self.contact(addr, now);
+    }
+
     // -- receiving
 
     /// Applies a message from another member.
