@@ -12,7 +12,8 @@ pub(super) struct HandshakePair {
     pub(super) client: ClientConnection,
     pub(super) server: TlsState,
     pub(super) server_name: Option<Box<str>>,
-    /// The rewritten server name that the client hashes.
+    /// The bytes that `change` wrote into the server name of the hello. The client has to hash
+    /// these instead of its own, or its handshake hash would differ from the server's.
     rewritten: Option<RewrittenSni>,
     inbound: ReadBuffers,
 }

@@ -105,7 +105,9 @@ impl Drop for QueuedPick {
 }
 
 impl Pool {
-    /// Clients that wait for their logins at brokers that have a long queue for `pending_max`.
+    /// How many clients wait at backed-up brokers, in the queue or for their CONNACK. A broker is
+    /// backed up if it has a `pending_max`, the limit of unanswered CONNECTs, and clients have been
+    /// queuing for it for at least a second.
     pub fn awaiting_logins(&self) -> u32 {
         self.picker.lock().awaiting_logins(now())
     }

@@ -270,7 +270,8 @@ fn counter(name: &str, argument: &str, count: u64) -> Option<CounterTest> {
     is_listed("conn_cur conn_rate sess_rate", counter).then_some(test)
 }
 
-/// The address or the file of a `src` test that cannot be read. The messages follow "by".
+/// The address or the file of a `src` test that cannot be read. Each message completes a note of
+/// the import, such as "tidegate cannot refuse clients by ...".
 #[derive(Debug, thiserror::Error)]
 enum AddressError {
     #[error("the address {0}")]

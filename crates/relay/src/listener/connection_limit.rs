@@ -69,7 +69,9 @@ impl ConnectionLimit {
         self.is_memory_short.swap(is_short, Relaxed)
     }
 
-    /// Whether memory allows a new client, or the TLS state of one that has waited.
+    /// Whether there is memory for a client. Asked when it is accepted, and again before its TLS
+    /// handshake, because the clients ahead of it in the handshake queue may have used memory up.
+    /// Each `true` counts down to [`Self::memory_reading_due`].
     pub fn admits_to_memory(&self) -> bool {
         if self.is_memory_short() {
             return false;

@@ -59,9 +59,10 @@ pub enum QueueRule {
 }
 
 impl QueueRule {
-    /// The rule for a job. A broker that is evacuated or has vanished soon closes its clients
-    /// itself, with their wills, so waiting would spare the queue nothing. And devices that retry
-    /// with wrong passwords can keep a queue up for ever.
+    /// The rule for a job. A broker that is being evacuated (an EMQX node that sheds its clients),
+    /// or that discovery no longer lists (such as a terminating pod), soon closes its clients
+    /// itself and publishes their wills. They would join the queue anyway, so these jobs do not
+    /// give way. Otherwise devices that retry with wrong passwords could slow them for ever.
     pub const fn of_cause(cause: JobCause) -> Self {
         match cause {
             JobCause::Evacuating | JobCause::Vanished => Self::KeepRate,

@@ -26,7 +26,8 @@ const NEWS_TIME: Duration = Duration::from_millis(500);
 /// How often the number of held wills in a report may change.
 const HELD_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The pause between two clients that are sent to try a broker.
+/// The pause between two closes in [`JobPhase::Trial`]. In that phase a job closes one connection
+/// at a time, until a client that reconnects has shown that a recovering broker accepts clients.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A request to close connections of type `C`. `R` is the caller's rule for its phases.
@@ -311,7 +312,9 @@ impl<C, R> JobTable<C, R> {
             if let Some(brake) = job.brake(key, &mut self.brakes) {
                 brake.review(now);
                 job.pause = brake.pause().filter(|_| job.is_closing());
-                // The command reads the result from the job. Levelling waits by its own rule.
+                // `tidegate level --rules` polls this job to learn whether the first clients got in
+                // again, so the job stays in the table until that is known. A plain `tidegate
+                // level` needs no such help: its rule, in `decide`, waits for the clients.
                 if key.cause == JobCause::Rules
                     && progress.is_finished
                     && job.closed_at.is_some_and(|at| brake.awaits_verdict(at))
@@ -323,9 +326,14 @@ impl<C, R> JobTable<C, R> {
         });
     }
 
-    /// Passes the connections that are due to `close`, with the brake that has to learn of them. If that returns `false`, the connection
-    /// had ended and does not count. Jobs that can wait keep to `hold_share` of their rate: see [`crate::wills::load`].
-    /// `close_rate` returns the limit for a connection whose client comes back through a budget: see [`super::admission`].
+    /// Passes the connections that are due to `close`, with the brake that has to learn of them. If
+    /// that returns `false`, the connection had ended and does not count.
+    ///
+    /// `hold_share`, at most 1, scales the rate of jobs that are not urgent. It falls while the
+    /// tier reports the returns of clients too late to cancel their wills ([`crate::wills::load`]).
+    ///
+    /// `close_rate` returns the most closes per second, over the tier, at which the `admission`
+    /// limits let a connection's client back in ([`super::admission`]). `None`: no limit applies.
     pub fn close_due(
         &mut self,
         peers: &PeerJobs,

@@ -66,7 +66,9 @@ impl AccessDigest {
         }
     }
 
-    /// What access control adds to the fingerprint of the listeners, of which tables show the upper half.
+    /// The number to add to the hash of a member's listener settings, which operators compare
+    /// between members. It is in the upper 32 bits, because the table of members shows only the
+    /// first eight hex digits of that hash by default.
     pub fn fingerprint(self) -> u64 {
         u64::from(self.controls_by_port) << 32
     }

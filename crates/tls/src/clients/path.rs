@@ -143,7 +143,9 @@ impl<'a> Ascent<'a> {
             return Err(Fault::TooManyPaths);
         }
         let profile = Profile::read(&facts.der).ok_or(Fault::Malformed)?;
-        // A device with the name of its CA is no root.
+        // Only a root may be a CA by `keyCertSign` alone, without basicConstraints. `check_issuer`
+        // takes any certificate whose subject equals its issuer for a root, but a device can have
+        // the name of its CA. If another listed certificate has signed this one, it is no root.
         if !is_last && profile.signs_by_key_usage() {
             return Err(Fault::NotACa(NotACa::OnlyByKeyUsage));
         }
