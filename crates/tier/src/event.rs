@@ -111,7 +111,7 @@ pub enum ConnectFailure {
     /// Closed before the CONNACK, and the broker may have read the CONNECT.
     ClosedBeforeConnack,
     /// Closed at once, without reading the CONNECT, as a broker at its limit of connections does.
-    /// It has the label of `ClosedBeforeConnack`, and that name in a hand-over.
+    /// In labels and in the hand-over of an upgrade, this failure appears as `ClosedBeforeConnack`.
     #[serde(rename = "ClosedBeforeConnack", skip_deserializing)]
     ClosedUnread,
     /// No CONNACK within `connack_timeout`.

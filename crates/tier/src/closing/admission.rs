@@ -104,12 +104,15 @@ pub enum AdmissionRule {
 }
 
 impl AdmissionRule {
-    /// For a command, with its `--rate`.
+    /// The rule for an operator's command. With `--rate`, the operator has chosen the pace, so the
+    /// job ignores the `admission` limit.
     pub const fn of_command(rate: Option<u32>) -> Self {
         if rate.is_some() { Self::Ignore } else { Self::Keep }
     }
 
-    /// For a job that no operator has started. The clients of a dead host lose messages until they are closed, and have no will to save.
+    /// The rule for a job that no operator has started. Only the job for a broker that is down
+    /// ignores the limit: its clients lose messages until they are closed, and have no will to
+    /// save.
     pub fn of_cause(cause: JobCause) -> Self {
         if cause == JobCause::EndpointDown { Self::Ignore } else { Self::Keep }
     }
@@ -124,7 +127,8 @@ impl AdmissionRule {
     }
 }
 
-/// The time that a job has saved up. Each close takes `1 / rate` of it, so the rate may differ from one close to the next.
+/// A token bucket for the closes of a job, counted in seconds. Each close takes `1 / rate` seconds
+/// from it, so the rate may differ from one close to the next.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CloseAllowance {
     saved_s: f64,
@@ -137,7 +141,8 @@ impl CloseAllowance {
         Self { saved_s: f64::INFINITY, at: now }
     }
 
-    /// What is left after one more close, which is at most `burst`. `None`: it is too early.
+    /// The allowance that is left after one more close at `rate` per second, capped at `burst`.
+    /// `None`: too little time has passed for another close.
     pub(super) fn after_close(self, rate: f64, burst: Duration, now: Instant) -> Option<Self> {
         let saved_s = self.saved_s + now.duration_since(self.at).as_secs_f64() - rate.recip();
         (saved_s >= 0.0).then(|| Self { saved_s: saved_s.min(burst.as_secs_f64()), at: now })

@@ -20,10 +20,12 @@ use crate::wills::{ComebackStage, WillKey};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-/// The clients that a member closes before any has got in, and the fewest that pause a job. One or two may be over a quota.
+/// How many clients a job closes on one member before any of them has logged in again. A pause also
+/// needs this many failed clients, because one or two may just be over a quota.
 pub const FIRST_CLIENTS: usize = 3;
 
-/// How many clients may be under way for each one that has got in. Four such rounds reach the default of `drain.rate`.
+/// How many closed clients may be outstanding for each one that has logged in again. Four rounds of
+/// this growth reach the default of `drain.rate`.
 const GROWTH: usize = 4;
 
 /// The brake judges by so many of the latest clients that came back. A job that has gone well for long must still notice brokers that fill up.
@@ -36,7 +38,9 @@ const SHOWN_AFTER: Duration = Duration::from_secs(5);
 /// given up for good.
 const FIRST_TRY_AFTER: Duration = Duration::from_secs(60);
 
-/// The last client that was tried must still be followed when the brokers recover.
+/// The longest interval between two single closes of a paused job. A closed client is tracked only
+/// for `MOVE_TIME`. With a longer interval, the job could miss that the brokers have recovered and
+/// accepted the client that it closed last.
 const TRY_INTERVAL_MAX: Duration = Duration::from_secs(MOVE_TIME.as_secs() * 4 / 5);
 
 /// Why a job is paused.
@@ -70,8 +74,9 @@ pub struct MoveBrake {
     denied: usize,
     /// The brokers from which the job takes clients.
     pub(super) sources: BTreeSet<WillKey>,
-    /// Denied clients that have got in again. While all of those are back at the sources, the job
-    /// moves nobody, so their denials stand.
+    /// Clients that were denied, and then accepted by one of the `sources`. They count as successes
+    /// only once any client has reached another broker. Until then the job has moved nobody, so
+    /// their denials stand.
     readmitted: Vec<EntryNumber>,
     /// Clients that were closed and have not got in.
     under_way: usize,
@@ -112,8 +117,9 @@ impl MoveBrake {
         }
     }
 
-    /// The job begins again. Clients that got in prove nothing about now. If it was to pause, those that are still locked out count as its
-    /// first ones.
+    /// Resets the brake when its job begins again, because earlier logins prove nothing about the
+    /// brokers now. If the job was failing, the clients that are still locked out stay counted.
+    /// Otherwise each restart would lock out more clients.
     pub fn restart(&mut self, now: Instant) {
         let was_going_well = self.is_going_well();
         let mut returned = std::mem::take(&mut self.returned);
@@ -127,7 +133,8 @@ impl MoveBrake {
         self.reviewed_at
     }
 
-    /// The job closes a client whose return would be recognised. Others do not count.
+    /// Records that the job closes `client`. Call it only for clients whose return can be
+    /// recognised, or the brake would wait for them in vain.
     pub const fn record_close(&mut self, client: EntryNumber) {
         self.under_way += 1;
         self.last = Some((client, false));
@@ -140,17 +147,19 @@ impl MoveBrake {
         if stage == ComebackStage::Denied && !self.cause.is_optional() {
             self.under_way = self.under_way.saturating_sub(1);
             self.returned.retain(|(known, _)| *known != client);
-            // If this is the client that a paused job has tried, it has shown nothing, so another
-            // one takes its place.
+            // A paused job closes single clients to test the brokers. A denial proves nothing in
+            // this job, so if it hit that test client, another one is closed.
             self.is_try_due |= self.paused.is_some() && self.last == Some((client, false));
             return;
         }
         self.denied += usize::from(stage == ComebackStage::Denied);
         let was_denied = before == Some(ComebackStage::Denied);
-        // A job that has to run has stopped counting this client at its denial.
+        // In a job that is not optional, the branch above removed this client at its denial. Its
+        // new attempt has to be counted again.
         let was_dropped = was_denied && !self.cause.is_optional();
         self.under_way += usize::from(was_dropped);
-        // Only once, or a few devices that are refused in a loop would fill the sample.
+        // Each client enters the sample only once, or a few devices that are refused in a loop
+        // would fill it.
         if before.is_none() || was_dropped {
             if self.returned.len() == SAMPLE {
                 self.returned.pop_front();
@@ -203,8 +212,9 @@ impl MoveBrake {
         }
     }
 
-    /// Stops waiting for the clients that have not come back. If all that came back have failed,
-    /// they are only too few for a pause, and lifting the limit would lock the whole fleet out.
+    /// Ends the wait for clients that have not come back, and lifts the limit on outstanding
+    /// clients. But if all that did come back have failed, too few for a pause, only one more close
+    /// is allowed and the wait begins again. Lifting the limit then could lock the whole fleet out.
     fn end_wait(&mut self) {
         if self.arrived == 0 && self.unserved() > 0 {
             self.first_clients += 1;
@@ -257,8 +267,9 @@ impl MoveBrake {
     }
 }
 
-/// Whether `part` is three quarters of `all` or more. In EMQX's undeclared split, a quarter of the
-/// clients gets in, so a mere majority of the first three would mislead.
+/// Whether `part` is three quarters of `all` or more. While an EMQX cluster is split and has not
+/// detected that yet, a quarter of the clients still logs in. Two of the first three could do so by
+/// chance, so a mere majority would mislead.
 const fn is_most(part: usize, all: usize) -> bool {
     4 * part >= 3 * all
 }

@@ -54,12 +54,14 @@ pub struct HostProbing {
 }
 
 impl HostProbing {
-    /// `grace` is `on_down_grace`.
+    /// The probing for a pool whose `on_down_grace` is `grace`.
     pub const fn new(grace: Duration) -> Self {
         Self { grace }
     }
 
-    /// The silence after which the kernel sends a keepalive probe. An answer must not vouch for long, because the host may fail later.
+    /// The silence after which the kernel sends a keepalive probe: a third of the grace, and at
+    /// least a second. It is short because a host that has answered one probe may fail right
+    /// afterwards, which only the next probe shows.
     pub fn idle(self) -> Duration {
         self.part_of_grace(3)
     }
@@ -116,8 +118,12 @@ pub struct AskedHosts {
 }
 
 impl AskedHosts {
-    /// `down` has the endpoints to ask, each with its grace. Returns those that are due, if the connections have to be visited now. That is
-    /// also the case when an endpoint is no longer asked. Visits are `pause` apart, because each costs as much as one for all endpoints.
+    /// Advances the schedule of readings. `down` lists the endpoints whose hosts are to be probed,
+    /// each with its grace.
+    ///
+    /// `Some`: the caller has to visit the connections now, and the map has the endpoints whose
+    /// reading is due. It is empty if the only change is that an endpoint has left `down`. Visits
+    /// are at least `pause` apart, because a visit for one endpoint costs as much as one for all.
     pub fn advance<'p>(
         &mut self,
         down: &[(PoolEndpoint<'p>, Duration)],

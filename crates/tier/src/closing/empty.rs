@@ -1,18 +1,24 @@
-//! When a member may empty a broker, and what becomes of the clients. The request and the drain
-//! travel separately, so either may arrive first, late or not at all.
+//! When a member may empty a broker, and what becomes of the clients.
+//!
+//! `tidegate empty` sends each member two things: a drain, which keeps new clients off the broker,
+//! and a request to close its connections. They travel separately, so either may arrive first, late
+//! or not at all. Without the drain, closed clients could return to the same broker.
 
 use super::job::JobPhase;
 use crate::wills::ComebackStage;
 use crate::wills::table::{MOVE_TIME, MoveOutcome};
 use std::time::{Duration, Instant};
 
-/// How long a request waits for its drain. A lost push is repaired after a heartbeat, which takes a fraction of this.
+/// How long a request to empty a broker waits for the drain of that broker to reach this member. If
+/// the message with the drain is lost, it is repaired after a heartbeat, which takes a fraction of
+/// this time.
 const DRAIN_WAIT: Duration = Duration::from_secs(3);
 
-/// Lets a job close only while the drain is in force on this member.
+/// Lets an `empty` job close connections only while its broker is drained on this member. Otherwise
+/// the closed clients could return to the same broker.
 #[derive(Clone, Copy, Debug)]
 pub struct DrainGate {
-    /// `None`: the drain has arrived.
+    /// When the job ends if the drain has not arrived by then. `None`: the drain has arrived.
     waits_until: Option<Instant>,
 }
 
@@ -42,8 +48,9 @@ impl DrainGate {
 /// Most client libraries reconnect within this time.
 const RETURN_TIME: Duration = Duration::from_secs(5);
 
-/// Counts what becomes of the clients that `empty` closes on one member. It is an order, so it goes
-/// on if they are denied, but the operator has to know.
+/// Counts what becomes of the clients that `empty` closes on one member. An operator has ordered
+/// that job, so it goes on even if brokers deny the clients' logins. These counts let the command
+/// report that.
 #[derive(Clone, Copy, Debug)]
 pub struct Returns {
     away: usize,
@@ -70,7 +77,7 @@ impl Returns {
         self.denied += usize::from(outcome.stage == ComebackStage::Denied);
     }
 
-    /// Whether no further client is followed.
+    /// Whether the last close is so long ago that the return of no client is tracked any more.
     pub(super) fn is_outdated(&self, now: Instant) -> bool {
         now > self.closed_at + MOVE_TIME
     }

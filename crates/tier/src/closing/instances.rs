@@ -1,8 +1,10 @@
 //! Levels the clients over the instances. Every member runs this by itself, on the same counts.
 //!
-//! A member that has its share leaves the answers of the name, waits until resolvers have forgotten it, and closes what it has above the
-//! mean. tidegate does not choose where those clients go, and they may all choose the same member. So it closes in batches and looks at
-//! the result of each, and a member that has become too full does the same in turn.
+//! A member that has at least its share of the clients takes its address out of the DNS answers for
+//! the tier's name, waits until resolvers have forgotten it, and closes what it has above the mean.
+//! tidegate does not choose where those clients go, and they may all choose the same member. So it
+//! closes in batches and looks at the result of each, and a member that has become too full does
+//! the same in turn.
 
 use super::job::{JobPhase, JobProgress, JobVerdict};
 use super::level_brake::RECONNECT_TIME;
@@ -11,15 +13,17 @@ use std::time::{Duration, Instant};
 /// The instances are level if each is this close to the mean.
 const TOLERANCE: f64 = 0.05;
 
-/// The first batch has this many clients, or a tenth of the excess.
+/// The size of the first batch: this many clients or a tenth of the excess, whichever is more, but
+/// never more than the excess.
 const TRIAL_MIN: u64 = 20;
 
 /// The fewest closed clients by which a batch is judged. Fewer may all come back to this member by
 /// chance.
 const EVIDENCE_MIN: u64 = 10;
 
-/// Without a name server, a client goes to a given one of n members with a chance of 1/n. That all of 6n clients miss the emptiest member
-/// has a chance below 1/400.
+/// Without a name server, how many closed clients per member must have returned here before the run
+/// gives up. A client then goes to a given one of n members with a chance of 1/n, so the chance
+/// that all of 6n clients miss the emptiest member is below 1/400.
 const EVIDENCE_PER_MEMBER: u64 = 6;
 
 /// After this time the counts of all members show a batch, and the wills that are held for it.
@@ -145,13 +149,15 @@ pub struct InstanceLeveller {
     /// The most clients that the tier has had in this run. Those that are reconnecting do not lower the mean.
     total: u64,
     withdrawn_at: Option<Instant>,
-    /// When this member, which was out of the answers, found the instances level.
+    /// When the instances became level, if this member's address was out of the DNS answers until
+    /// then.
     level_at: Option<Instant>,
     /// The smallest deficit so far, and since when.
     best: (u64, Instant),
     batch: Option<Batch>,
     requested: Option<u64>,
-    /// Clients of the latest batches that have all come back.
+    /// How many clients were closed in the latest unbroken series of batches that moved nobody,
+    /// because the clients reconnected to this member.
     returned: u64,
     stop: Option<InstanceObstacle>,
 }
@@ -174,12 +180,14 @@ impl InstanceLeveller {
         }
     }
 
-    /// Whether this member stays out of the answers.
+    /// Whether this member keeps its address out of the DNS answers for the tier's name, so that
+    /// the clients that it closes go elsewhere.
     pub const fn is_withdrawn(&self) -> bool {
         self.withdrawn_at.is_some()
     }
 
-    /// How many connections the job is to select, once. Call it before each review.
+    /// Takes the number of connections that the job is to select for its next batch. Each batch is
+    /// returned once. Call it before each review.
     pub const fn take_batch(&mut self) -> Option<u64> {
         self.requested.take()
     }
@@ -208,7 +216,9 @@ impl InstanceLeveller {
         progress: &JobProgress,
     ) -> Result<JobPhase, InstanceObstacle> {
         if let Some(level_at) = self.level_at {
-            // Clients that the operator's next command closes would all go to the members that resolvers still have.
+            // The job lasts until resolvers have this member's address again. If it ended earlier,
+            // the clients that the operator's next command closes would all go to the other
+            // members.
             let is_cached = progress.now < level_at + self.cache_time;
             return Ok(if is_cached { JobPhase::AwaitingResolvers } else { JobPhase::Ended });
         }
@@ -270,7 +280,9 @@ impl InstanceLeveller {
         if away > batch.size / 2 + self.total / 100 {
             return Err(InstanceObstacle::ClientsAway);
         }
-        // Clients that choose at random fill this member again, too. But each member gets its part of them, of which a quarter is enough.
+        // Clients that choose a member at random partly refill this one, so that alone is no
+        // failure. They would give each member an equal part of the batch. The batch has helped if
+        // the emptier members have gained a quarter of one such part.
         let is_as_full = batch.own.saturating_sub(own) * 5 < batch.size;
         let parts = 4 * (self.members as u64 + 1);
         let has_helped = batch.deficit.saturating_sub(deficit) * parts >= batch.size;

@@ -78,7 +78,8 @@ impl JobCause {
     /// The most that a [braked](JobPace::Braked) job waits in all for closed clients that have not come back.
     pub const fn patience(self) -> Duration {
         match self {
-            // Its clients get no messages meanwhile. One that reconnects within a second still shows whether it gets in.
+            // The clients of a broker that is down get no messages while the job waits, so the wait
+            // is short. It still covers a client that reconnects within a second.
             Self::EndpointDown => Duration::from_secs(3),
             _ => Duration::from_secs(30),
         }
@@ -118,7 +119,9 @@ impl JobKey {
         Self { target: Some(target.to_string()), ..self }
     }
 
-    /// The key in four bytes, the same in every release. Two jobs with the same tag only close more slowly.
+    /// A hash of the key in four bytes, by which members name the job to each other. It must be the
+    /// same in every release. A collision is harmless: the two jobs share one rate, and only close
+    /// more slowly.
     pub fn tag(&self) -> u32 {
         let [pool, target] = [&self.pool, &self.target].map(|part| part.as_deref().unwrap_or(""));
         let text = format!("{}\0{pool}\0{target}", self.cause.label());
@@ -158,8 +161,8 @@ pub enum JobPhase {
     Paused,
     /// The request has arrived before the drain of its broker.
     AwaitingDrain,
-    /// The job's instance has left the answers of the name or is back in them, and resolvers may
-    /// still have the former answer.
+    /// The job's instance has taken its address out of the DNS answers for the tier's name, or has
+    /// put it back, and resolvers may still have the former answer.
     AwaitingResolvers,
     /// The job has closed its connections, and checks that their clients come back.
     AwaitingClients,

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 /// Clients that reconnect at all do so within this time.
 pub(super) const RECONNECT_TIME: Duration = Duration::from_secs(15);
 
-/// By then, the counts of all members lack the connections that were closed.
+/// How long after the last close the counts of all members are sure to reflect it. Before that,
+/// closed connections may still be counted, and hide that their clients are missing.
 const COUNTED_AFTER: Duration = Duration::from_secs(2);
 
 /// A half-open endpoint that has got no client after this time will get none: its clients go elsewhere.
@@ -143,7 +144,9 @@ impl LevelBrake {
         if progress.left == 0 {
             return JobPhase::Closing;
         }
-        // The client may reconnect through another member, and this one then never sees its success.
+        // A half-open endpoint has been tried if other members have gained connections there. A
+        // closed client may reconnect through another member, and this one then never sees its
+        // success.
         let is_untried = |id: &&EndpointId| {
             let before = self.before.of_others(**id);
             state.of_others(**id).is_some_and(|now| before.is_some_and(|before| now <= before))

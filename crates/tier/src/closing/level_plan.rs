@@ -46,13 +46,15 @@ pub struct LevelEndpoint {
 }
 
 impl LevelEndpoint {
-    /// Sets `takes_clients` of the load. A half-open endpoint has a share: if all clients stay connected, only levelling sends it one.
+    /// An endpoint whose `load.takes_clients` is set from its `state`. A half-open endpoint, which
+    /// has yet to prove its recovery with a client, counts as taking clients: if all clients stay
+    /// connected, only levelling sends it one.
     pub const fn new(id: EndpointId, state: EndpointState, load: EndpointLoad) -> Self {
         let takes_clients = matches!(state, EndpointState::Up | EndpointState::HalfOpen);
         Self { id, state, is_silent: false, load: EndpointLoad { takes_clients, ..load } }
     }
 
-    /// The obstacle that this endpoint is.
+    /// Why this endpoint prevents levelling, if it does.
     pub const fn obstacle(&self) -> Option<LevelObstacle> {
         match self.state {
             EndpointState::Unproven | EndpointState::Degraded | EndpointState::Ejected => {
@@ -67,9 +69,10 @@ impl LevelEndpoint {
 /// How far above its share an endpoint may be: 0.1 for 10 %.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LevelTolerance {
-    /// Below this, none of its connections is closed.
+    /// The excess up to which none of the endpoint's connections is closed.
     pub above: f64,
-    /// This much stays, because clients of its zone would come back.
+    /// The excess that levelling leaves in place. Instances prefer the endpoints of their own zone
+    /// up to this excess, so the closed clients would only come back.
     pub near: f64,
 }
 
@@ -93,9 +96,9 @@ pub struct LevelCandidate<C> {
 /// What is to be closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LevelPlan {
-    /// Over the tier.
+    /// The number of connections to close over the whole tier.
     pub connections: u64,
-    /// On this member, by endpoint.
+    /// The number of connections that this member closes, by endpoint.
     pub own: BTreeMap<EndpointId, usize>,
     /// The endpoints that will get the clients.
     pub receivers: Vec<EndpointId>,

@@ -14,16 +14,17 @@ pub const JOB_REPORTS_MAX: usize = 64;
 /// A job as its member publishes it. It has no count of connections, so it seldom changes and costs few messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobReport {
-    /// See [`JobKey::tag`].
+    /// Identifies the job: a hash of its key, from [`JobKey::tag`].
     pub tag: u32,
     /// The job's rate over the tier, per second. 0: the member closes nothing for it now.
     pub rate: u32,
-    /// See [`super::job::JobVerdict::held`].
+    /// How many more wills the member holds than when the job began. Levelling needs that to tell
+    /// how many of its closed clients are still away.
     pub held: i32,
 }
 
 impl JobReport {
-    /// Twelve bytes for each: its fields, big-endian.
+    /// Encodes each report in twelve bytes: its three fields, big-endian.
     pub(crate) fn encode(reports: &[Self]) -> Vec<u8> {
         let fields = |report: &Self| [report.tag, report.rate, report.held.cast_unsigned()];
         reports.iter().take(JOB_REPORTS_MAX).flat_map(fields).flat_map(u32::to_be_bytes).collect()
@@ -139,7 +140,7 @@ impl PeerJobs {
 pub(super) struct CompetingJobs {
     upgrades: f64,
     drain: f64,
-    /// Ascending.
+    /// The rates of all other jobs whose clients come back, in ascending order.
     others: Vec<u32>,
 }
 
@@ -158,7 +159,9 @@ impl CompetingJobs {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct RateLimits {
     pub(super) drain: f64,
-    /// A process that ends may exceed the configured rate. That is no reason for other jobs to do so.
+    /// The limit for jobs other than a stop or an upgrade. Those two may exceed the configured rate
+    /// to meet their deadline, so their rates are left out here, or they would speed up all other
+    /// jobs.
     pub(super) other: f64,
 }
 

@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 /// The last clients are closed this long before the deadline.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// Where `admission` slows a stop, its last clients get this long to come back and be admitted. A whole hold would force more closes into
-/// less time, and those that the budget cannot take lose their holds anyway.
+/// The time that a stop leaves between its last close and its deadline if `admission` slows it, so
+/// that the last clients can come back and be admitted. Leaving a whole `goodbye.hold` would force
+/// the closes into less time, and the wills of clients that exceed the budget would be published
+/// anyway.
 const RETURN_TIME: Duration = Duration::from_secs(10);
 
 /// How long `admission` may stretch the closes of a stop that has this `time`, as in [`Stop::time`].
@@ -32,9 +34,11 @@ pub struct Stop {
 impl Stop {
     /// The time over which the closes are spread if `rate` would take longer than that.
     ///
-    /// The closes end a hold before the deadline, but get at least half of the time: a storm harms
-    /// all clients, a shorter hold only the last ones that are slow to come back. A stop that kept
-    /// to `rate` beyond this time would give its last clients shorter holds than a larger stop.
+    /// The closes should end `hold` before the deadline, so that the last client can come back
+    /// before its will is published. But they get at least half of the time: a reconnect storm
+    /// harms all clients, and a shorter hold only the last ones that are slow to come back. A stop
+    /// that kept to `rate` beyond this time would give its last clients shorter holds than a larger
+    /// stop.
     pub fn hurries_over(&self) -> Option<Duration> {
         let time = self.time_before_holds().max(self.time / 2);
         let at_rate = f64::from(self.rate) * time.as_secs_f64();

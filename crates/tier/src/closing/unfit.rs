@@ -23,23 +23,29 @@ pub enum EvacuationKind {
 pub struct Evacuations {
     /// The kind of evacuation of each broker that reports one.
     pub kinds: BTreeMap<EndpointId, EvacuationKind>,
-    /// The API refuses the question, with this answer. So no evacuation would be confirmed.
+    /// The error with which the API has refused the pool's key. While it is set, no evacuation can
+    /// be confirmed.
     pub refused_key: Option<String>,
 }
 
-/// Why such brokers keep their clients.
+/// Why brokers that are cut off or being evacuated keep their clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnfitObstacle {
-    /// Backups do not count: if all other brokers report an evacuation, the report is probably wrong.
+    /// No other broker of the same or a better priority is up. Backups do not count: if all other
+    /// brokers report an evacuation, the report is probably wrong.
     #[error("no other broker is up")]
     NoOtherBroker,
     /// The clients would be closed, and then refused or sent back.
     #[error("max_connections leaves the other brokers no room for the clients")]
     NoRoom,
-    /// A cluster that is overloaded drops the probe's messages, too. The few brokers that are left would not survive its clients.
+    /// The brokers that seem cut off have more than half of the clients. An overloaded cluster also
+    /// drops the routing probe's messages, and the brokers that are left would not survive that
+    /// many clients.
     #[error("most clients of the pool would have to move")]
     MostClients,
-    /// EMQX heals a split by restarting the side with fewer nodes, and either of two equal ones. Moved clients would lose their sessions there.
+    /// At least as many brokers are cut off as are not. EMQX heals a split by restarting the side
+    /// with fewer nodes, or either of two equal sides, so moved clients could lose their sessions
+    /// on the other side.
     #[error("the other side of the split does not have more brokers")]
     NoMajority,
 }

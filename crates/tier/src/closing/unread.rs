@@ -7,8 +7,9 @@ use crate::endpoint::EndpointId;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How long a count outlives its last close: as long as a session that is known to be overdue, so
-/// that a repeated `empty` reports both.
+/// How long a broker's count is kept after its last close. Clients with kept sessions that have not
+/// come back are remembered just as long (`OVERDUE_FOR` in `wills::table`), so that a repeated
+/// `empty` reports both kinds.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug)]

@@ -66,8 +66,9 @@ impl LoadReadings {
 
 /// The share of new connections that an endpoint gets, in quarters: one to four.
 ///
-/// It does not multiply the weight. Under least connections and with clients that stay for days, an endpoint with a quarter would then get
-/// none until the others have four times as many. Instead, each new connection counts `1 / share` times while the endpoint is degraded.
+/// The factor does not multiply the weight. Under least connections and with clients that stay for
+/// days, an endpoint with a quarter would then get none until the others have four times as many.
+/// Instead, each new connection counts `1 / share` times while the endpoint is degraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShareFactor(u8);
 
