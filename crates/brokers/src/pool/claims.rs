@@ -1,5 +1,9 @@
-//! Clients that wait for the other members' news before they get an endpoint. The picker counts them and has the rules
-//! (`tidegate_tier::balance`); this hands them their results.
+//! Clients that wait for a claim before they get an endpoint.
+//!
+//! Each member may fill only its own part of the connections that an emptier endpoint lacks, or all
+//! members together would overfill it. A member with more clients than that publishes a claim, and
+//! these clients wait briefly for the other members' answers. The picker counts them and has the
+//! rules (`tidegate_tier::balance`); this module hands them their results.
 
 use super::Pool;
 use super::turns::PickOutcome;
@@ -61,12 +65,15 @@ impl ClaimedPick {
 }
 
 impl Pool {
-    /// Notified when there is a claim to publish, or the next burst will make one. It wakes one waiter, the cluster.
+    /// Notified when there is a claim to publish, or the next burst of clients will make one. It
+    /// wakes one waiter, the task that talks to the other members.
     pub fn claimed(&self) -> &Notify {
         &self.claims.made
     }
 
-    /// Call this when the endpoints have changed. If they are uneven now, the cluster must not read the first claim at its usual pace.
+    /// Wakes the task that talks to the other members if a burst of clients would now lead to
+    /// claims. Call this when the endpoints have changed. At its usual pace, that task would read
+    /// the first claim too late for the clients that wait for the answer.
     pub(super) fn prepare_for_claims(&self) {
         if self.picker.lock().needs_prompt_news() {
             self.claims.made.notify_one();

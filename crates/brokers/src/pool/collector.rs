@@ -54,7 +54,8 @@ impl<'a> Scrape<'a> {
         })
     }
 
-    /// Between the most and the fewest connections per weight.
+    /// The difference between the most and the fewest connections per weight, among the endpoints
+    /// that are up. With zones, the largest difference within one zone.
     fn spread(&self) -> f64 {
         let reports = self.endpoints.iter().map(|(_, report)| report);
         let up = reports.filter(|report| report.view.state == EndpointState::Up);
@@ -75,7 +76,7 @@ fn each_endpoint<'a, V>(
     endpoints.map(move |(labels, report)| (labels, value(report)))
 }
 
-/// Only pools with a value.
+/// One sample for each pool for which `value` returns one.
 fn each_pool<'a, V>(
     scrapes: &'a [Scrape<'a>],
     value: impl Fn(&Pool) -> Option<V>,

@@ -86,7 +86,8 @@ impl Comparison {
         }
     }
 
-    /// `is_due`: a whole interval has passed.
+    /// The events for endpoints whose share of new connections has changed. The endpoints are
+    /// compared anew only if `is_due`, when a whole interval has passed.
     fn evaluate(&self, is_due: bool) -> Vec<PoolEvent> {
         let mut slowness = self.slowness.lock();
         if self.is_off.load(Relaxed) {

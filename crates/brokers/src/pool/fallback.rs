@@ -53,8 +53,9 @@ impl BrokerRequest<'_> {
         self.fallback.state.lock().record_served(now());
     }
 
-    /// A broker has denied the client's login. Returns whether the client goes to the fallback,
-    /// which it does if it has only tried the pool for the return.
+    /// Records that a broker has denied the client's login. Returns whether the client goes to the
+    /// fallback pool instead. It does while the fallback is on, because the client was then only
+    /// sent here to test whether this pool works again.
     pub fn record_denial(&self) -> bool {
         self.fallback.state.lock().record_denied(now());
         self.fallback.takes_over()
@@ -121,7 +122,8 @@ impl Fallback {
         self.times().is_some_and(|times| self.state.lock().needs_trial_client(now(), times))
     }
 
-    /// Passes the trial without a client, because none is available for it.
+    /// Lets the trial, which tests with one client whether the pool works again, pass without one.
+    /// Call it when no client is available for the test.
     pub fn skip_trial(&self) {
         self.state.lock().record_served(now());
     }
@@ -151,12 +153,14 @@ impl Fallback {
         self.is_on() && self.is_ready()
     }
 
-    /// Whether the clients stay at the fallback because the brokers deny those that try them.
+    /// Whether clients stay at the fallback because this pool's brokers deny the logins of those
+    /// that are sent to test them.
     pub fn is_trial_denied(&self) -> bool {
         self.state.lock().has_denial()
     }
 
-    /// Whether a client that arrives now may stay.
+    /// Whether a client that arrives now is served by this pool, and not sent to the fallback.
+    /// During a trial, `true` may make it the client that tests the pool.
     pub fn accepts_client(&self) -> bool {
         !self.is_on() || self.state.lock().accepts_client(now())
     }

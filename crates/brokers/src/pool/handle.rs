@@ -90,7 +90,8 @@ impl Pool {
         self.report().iter().map(|report| (report.view.id(), report.cluster)).collect()
     }
 
-    /// When a broker last accepted a client. For the picker, a refusal is a success as well.
+    /// When a broker last accepted a client. The picker cannot tell that, because it also counts a
+    /// refusing CONNACK as a success of the broker.
     pub fn accepted_at(&self) -> Option<Instant> {
         self.service.lock().accepted_at()
     }
@@ -103,7 +104,8 @@ impl Pool {
         }
     }
 
-    /// A broker has accepted a client that was still there.
+    /// Records a successful login for `failing_logins`: a broker has accepted a client before that
+    /// client gave up.
     pub fn record_login(&self, at: Instant) {
         self.logins.lock().record_accepted(at);
     }
@@ -395,11 +397,12 @@ impl Pool {
         Some(Slot::adopted(Arc::clone(self), key, why, pick_context))
     }
 
-    /// Applies the other members' reports. Returns whether clients may have to wait for the next ones.
+    /// Applies the other members' reports. Returns whether their next reports should be read at
+    /// once, because clients may wait for them before they get an endpoint.
     pub fn apply_cluster_view(self: &Arc<Self>, view: &ClusterView) -> bool {
         let pool = self.name();
         let view = &*self.dual_stack.aliases().fold_view(view, pool);
-        // Collected first: every pick needs the lock.
+        // Collect the counts before the picker is locked, because every pick needs that lock.
         let peers = view.peer_counts(pool);
         self.picker.lock().set_peers(&view.own_id, peers);
         self.serve_claims();

@@ -144,7 +144,8 @@ impl Intake {
 
     /// Refunds part of an admitted client's cost, so that another one may be admitted.
     pub(super) fn refund(&self, part: f64) {
-        // Without a budget, the wake-up would only cost a tenth of a resumed handshake.
+        // Without a budget there is nobody to admit, so the task is not woken. A wake-up costs a
+        // tenth as much as a resumed handshake.
         if self.with_queue(|admission_queue, now| admission_queue.refund(part, now)).is_some() {
             self.work.notify_one();
         }

@@ -38,7 +38,8 @@ struct LeftConnect {
 }
 
 impl LateAnswers {
-    /// `keep` is only called if no other CONNECT of the endpoint is watched.
+    /// Watches for the answer to a CONNECT from `sent_at`, on the connection that `keep` hands
+    /// over. If another CONNECT of the endpoint is watched already, `keep` is not called.
     pub(super) fn watch(
         &self,
         endpoint: EndpointId,

@@ -141,7 +141,8 @@ impl Pool {
             Err(PickRefusal::NoEndpoint | PickRefusal::Full) => {}
         }
         let _waiting = WaitGuard::enter(&self.waiting);
-        // A request that allows a last resort has waited before.
+        // A last resort is normally allowed only after the grace. A request that allows one already
+        // has waited in an earlier pick, and does not wait again.
         let grace = if request.allows_last_resort { start } else { deadline.min(start + GRACE) };
         loop {
             let mut capacity_freed = std::pin::pin!(self.capacity_freed.notified());
@@ -165,8 +166,9 @@ impl Pool {
         }
     }
 
-    /// The endpoints that the retry of a refused client must not use, with those that are `excluded` anyway. The first broker may take the
-    /// client a second later. That is better than a broker that is down, or that is not in its cluster.
+    /// The endpoints that the retry of a refused client must not use, including those that are
+    /// `excluded` anyway. Waiting for the broker that has refused, which may take the client a
+    /// second later, is better than a broker that is down or cut off from its cluster.
     pub fn unfit_for_retry(&self, excluded: &[EndpointId]) -> Vec<EndpointId> {
         let snapshot = Arc::clone(&self.snapshot().borrow());
         let is_routed = snapshot.routing.heard().next().is_some();
@@ -183,7 +185,8 @@ impl Pool {
         unfit
     }
 
-    /// See [`tidegate_tier::joining::failover::restart_time`].
+    /// How long a broker may take to restart before its clients go to a backup. Computed by
+    /// [`tidegate_tier::joining::failover::restart_time`].
     pub fn restart_time(&self) -> Duration {
         self.settings_tx.borrow().thresholds.restart_time
     }
@@ -193,7 +196,7 @@ impl Pool {
         self.picker.lock().retry_budget.allows_retry()
     }
 
-    /// Charges the retry budget for a retry that a broker has refused, like the first attempt.
+    /// Charges the retry budget for a retry that was refused, as the client's first attempt was.
     pub fn record_refused_retry(&self) {
         self.picker.lock().retry_budget.record_refused_retry();
     }

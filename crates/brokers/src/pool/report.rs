@@ -28,7 +28,7 @@ pub struct EndpointReport {
 }
 
 impl EndpointReport {
-    /// Without any counts.
+    /// A report on this endpoint in which all counts are zero.
     pub fn new(view: EndpointSnapshot) -> Self {
         let traffic = EndpointTraffic::zero(view.id());
         let weight = view.target.weight.max(1);

@@ -54,9 +54,11 @@ pub struct Settings {
     pub on_down_grace: Duration,
     /// `empty_vanished_after`: an endpoint that discovery has not listed for this long is emptied, 0s to 1h. `None`: never.
     pub empty_vanished_after: Option<Duration>,
-    /// `empty_evacuating_after`: the same for one that is being evacuated.
+    /// `empty_evacuating_after`: an endpoint that has reported an evacuation for this long is
+    /// emptied. `None`: never.
     pub empty_evacuating_after: Option<Duration>,
-    /// From `health.routing.empty_after`: the same for one that is cut off from its cluster.
+    /// From `health.routing.empty_after`: an endpoint that has been cut off from its cluster for
+    /// this long is emptied. `None`: never.
     pub empty_cut_off_after: Option<Duration>,
     /// `source_addresses`: local addresses for connections to endpoints, the least used first; default: the kernel's choice.
     pub source_addresses: Vec<IpAddr>,

@@ -171,7 +171,8 @@ impl Slot {
     /// that as a failure, but does not count it against the endpoint.
     pub fn record_overdue(&self) {
         self.count_overdue();
-        // The attempt is still open, so no ejection makes it outdated.
+        // The event is dated now, and not at the start of the attempt. The attempt is still open,
+        // so it must not be discarded as older than the endpoint's last ejection.
         let event =
             PoolEvent::ConnectSuspected(self.endpoint(), ConnectFailure::ConnackTimeout, now());
         self.pool.send_event(event);

@@ -29,7 +29,8 @@ impl Zones {
         self.own.is_some() && self.of(address) == self.own.as_deref()
     }
 
-    /// What the choice of an endpoint needs.
+    /// The networks of this instance's zone and the tolerated excess, for the picker. `None`: the
+    /// instance is in none of the zones.
     pub fn preferred(&self) -> Option<ZoneSettings> {
         let networks = self.networks.get(self.own.as_ref()?)?.clone();
         Some(ZoneSettings { networks, above: self.above })
