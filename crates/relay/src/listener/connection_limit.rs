@@ -111,7 +111,8 @@ impl ConnectionLimit {
         if self.taken.fetch_add(1, SeqCst) < self.max() {
             return Some(ConnectionPermit(Arc::clone(self)));
         }
-        // Another task may have counted this attempt as a connection, and now waits for a permit.
+        // For a moment, this failed attempt counted as a connection. Another task may have found
+        // the limit reached because of it, and `release` wakes that task.
         self.release();
         None
     }

@@ -98,8 +98,9 @@ impl Dispatcher {
     }
 
     /// Closes the connection that has waited longest for its TLS handshake at a worker with a long
-    /// queue of them, at this worker if possible. If this loop freed no permit, it would take the
-    /// one that another loop has freed for its own client.
+    /// queue of them. Tries this worker first, and then the others. An accept loop that freed no
+    /// permit of the connection limit would take the one that another loop has freed for its own
+    /// client.
     pub(super) fn close_oldest_hello(&self, reason: CloseReason) {
         let count = self.inboxes.len();
         for worker in (self.worker..count).chain(0..self.worker) {

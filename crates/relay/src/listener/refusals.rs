@@ -14,7 +14,7 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub(super) struct RefusalLog {
     log_limiter: Mutex<LogLimiter<RefusedClient>>,
-    /// A refusal is held back.
+    /// Notified when the limiter holds a refusal back, so that `log_held_back` logs it later.
     held_back: Notify,
 }
 

@@ -68,7 +68,8 @@ impl RepeatOffenders {
         if let Some(known) = dropped.find(|known| known.network.contains_network(network)) {
             known.quiet = 0;
             self.passed = self.passed.saturating_add(1);
-            // Each connection that comes through stands for `ONE_IN`.
+            // The filter lets only one in `ONE_IN` connections through, so this one stands for that
+            // many refusals.
             self.total = self.total.saturating_add(ONE_IN);
             return false;
         }
@@ -83,7 +84,8 @@ impl RepeatOffenders {
             return false;
         }
         self.counts.remove(&network);
-        // The next review may be early, so the connections that led here count for it.
+        // A review releases all networks if few connections have passed since the last one. The
+        // next may come before any has, so credit the flood that led here.
         self.passed = self.passed.saturating_add(FLOOD);
         self.dropped.push(DroppedNetwork { network, quiet: 0 });
         true

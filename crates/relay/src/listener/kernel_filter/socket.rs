@@ -106,7 +106,8 @@ impl SilentDrop {
         }
     }
 
-    /// Without a filter, clients are refused after accept.
+    /// Replaces the socket's filter by one for the networks that are dropped now. If that fails,
+    /// the clients that it would have dropped are still refused after accept.
     fn attach(&mut self) -> io::Result<()> {
         self.inherited_until = Some(Instant::now() + REVIEW_INTERVAL);
         filter(&self.socket, self.repeat_offenders.dropped())

@@ -72,9 +72,12 @@ impl TcpKeepalive {
         }
     }
 
-    /// For [`set_probes`]. It has as many probes as possible, so that tidegate closes the connections at its rate, and not the kernel all at once.
+    /// The keepalive that tests whether the host of a broker that is down still answers, for
+    /// [`set_probes`]. It allows as many probes as possible, so that tidegate closes the
+    /// connections at its rate, and not the kernel all at once.
     ///
-    /// It probes at least as often as the `usual` one, whose user timeout stays in force and counts on that.
+    /// Probes are at least as frequent as with the `usual` keepalive, whose user timeout stays in
+    /// force and relies on that.
     pub(crate) fn of_host(probing: HostProbing, usual: Option<Self>) -> Self {
         Self {
             idle: usual.map_or(Duration::MAX, |usual| usual.idle).min(probing.idle()),
