@@ -93,7 +93,8 @@ impl Anchors {
         }
     }
 
-    /// The caller has to apply the name constraints and path lengths, both of these CAs and of a client's intermediates.
+    /// The CAs for verifying clients, with their name constraints removed. The caller has to apply
+    /// the name constraints and path lengths, both of these CAs and of a client's intermediates.
     pub(super) fn for_clients(mut anchors: Vec<TrustAnchor<'static>>) -> Self {
         for anchor in &mut anchors {
             anchor.name_constraints = None;
@@ -175,7 +176,8 @@ impl Anchors {
     }
 }
 
-/// A client's certificate in a form from which webpki can read its key. `None`: webpki has no use for another form.
+/// A client's certificate, rewritten so that webpki can parse it and read its key, as one of X.509
+/// v1 needs. `None`: the certificate needs no rewriting, or is malformed.
 pub(super) fn with_readable_key(der: &[u8]) -> Option<CertificateDer<'static>> {
     let mut certificate = CertificateParts::read(der)?;
     certificate.adapt(ChainPlace::Client).then(|| certificate.rewritten())
@@ -229,9 +231,11 @@ impl<'a> CertificateParts<'a> {
         })
     }
 
-    /// Changes what webpki would refuse in a client's chain without need. Returns whether there was any.
+    /// Changes what webpki would needlessly refuse in a client's chain: X.509 v1, and extensions
+    /// that tidegate checks itself. Returns whether anything was changed.
     fn adapt(&mut self, place: ChainPlace) -> bool {
-        // Version 1 is version 3 without extensions. For an issuer that would not do, because nothing says that it is a CA.
+        // A client's certificate of version 1 is treated as version 3 without extensions. An
+        // issuer's is not, because without extensions nothing says that it is a CA.
         let is_upgraded = self.version.is_empty() && matches!(place, ChainPlace::Client);
         if is_upgraded {
             self.version = VERSION_3;

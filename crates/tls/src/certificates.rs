@@ -55,7 +55,8 @@ impl Certificates {
         for one in &found? {
             let before = report.mistakes.len();
             let pair = read(one, report);
-            // Earlier releases ignored such layouts, so a damaged pair may be years old. It must not prevent a start.
+            // Earlier releases read only the plain layouts of `cert_dir`. A damaged pair in another
+            // layout may have lain there for years, and must not prevent a start.
             let is_needed = cert_dir::is_plain(settings, one);
             if pair.is_none() && !is_needed {
                 report.leave_out(before);
@@ -119,7 +120,8 @@ fn without_conflicts(
     let has_changed = |pair: &CertificatePair| {
         former(pair).is_none_or(|former| former.leaf().der != pair.leaf().der)
     };
-    // With its position.
+    // Unchanged certificates register their names first, so that a changed one loses a conflict.
+    // Each keeps its position in the configuration.
     let mut candidates: Vec<_> = pairs.into_iter().enumerate().collect();
     candidates.sort_by_cached_key(|(_, pair)| has_changed(pair));
     let candidates: Vec<_> =

@@ -24,8 +24,9 @@ pub(super) enum ChainPlace {
     Issuer,
 }
 
-/// The last fields of a certificate, without the limits of a CA and without the mark on the critical extensions that pass. `None`: they
-/// stay as they are.
+/// Rewrites the last `fields` of a certificate, which end with its extensions, for webpki. Removes
+/// name constraints, the limit on the path length, and the critical flag of extensions that pass
+/// their check here. `None`: nothing changes, or the fields are malformed.
 pub(super) fn unmark_passed(fields: &[u8], place: ChainPlace) -> Option<Vec<u8>> {
     let fields = der::values(fields)?;
     let (extensions, before) = fields.split_last()?;

@@ -40,7 +40,7 @@ pub(super) fn strict_values(tag: u8, der: &[u8]) -> Option<Vec<&[u8]>> {
     values(der)?.into_iter().map(|value| strict(tag, value)).collect()
 }
 
-/// The contents of one such value.
+/// The contents of a value. `None`: it has another tag, or a longer header than it needs.
 pub(super) fn strict(tag: u8, der: &[u8]) -> Option<&[u8]> {
     let mut shortest = Vec::with_capacity(der.len());
     write(tag, contents(der), &mut shortest);

@@ -63,7 +63,7 @@ impl TlsPolicy {
         has_suite && choose_group(hello, is_tls13, is_allowed).is_some()
     }
 
-    /// All that tidegate can do.
+    /// The policy with every version, cipher suite and group that tidegate supports.
     pub(super) fn unrestricted() -> &'static Self {
         static ALL: LazyLock<TlsPolicy> = LazyLock::new(|| TlsPolicy {
             provider: Arc::new(provider()),

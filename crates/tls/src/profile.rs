@@ -150,10 +150,11 @@ impl<'a> Profile<'a> {
             (Some(false), _) => Err(NotACa::Denied),
             (Some(true), Some(false)) => Err(NotACa::KeyUsage),
             (Some(true), _) => Ok(()),
-            // Version 1 has no extensions to say it with, and old roots are of that version.
+            // X.509 v1 has no extensions that could mark a CA, and old roots are of that version.
             (None, _) if self.is_version_1 && self.is_self_issued() => Ok(()),
             (None, _) if self.is_version_1 => Err(NotACa::Version1),
-            // PowerShell makes such roots. OpenSSL accepts them, against RFC 5280 §4.2.1.9.
+            // A root with `keyCertSign` and no basic constraints, as PowerShell makes it. OpenSSL
+            // accepts these, against RFC 5280 §4.2.1.9.
             (None, Some(true)) if self.is_self_issued() => Ok(()),
             (None, Some(true)) => Err(NotACa::OnlyByKeyUsage),
             (None, _) => Err(NotACa::Unmarked),

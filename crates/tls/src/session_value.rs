@@ -26,13 +26,15 @@ pub(super) fn is_valid_at(session: &[u8], now: u64, authorities: &BTreeMap<Vec<u
             return false;
         };
         let is_signed = authorities.get(&issuer).is_none_or(|end| now <= *end);
-        // Which of the intermediates were needed is unknown, so a full handshake has to decide.
+        // The session does not record which intermediates were on the verified path. So if any has
+        // expired, a full handshake has to decide.
         let may_be_needed = is_own || needs_intermediates;
         if !is_signed || (may_be_needed && now > end) {
             return false;
         }
         if is_own {
-            // A device may send an expired copy of a CA whose renewal is in `client_ca`.
+            // If the client's issuer is in `client_ca`, its intermediates do not matter. A device
+            // may send an expired copy of a CA whose renewal is listed there.
             needs_intermediates = !authorities.contains_key(&issuer);
         }
         is_own = false;

@@ -30,9 +30,10 @@ pub struct Store {
     name: String,
     current: ArcSwap<TlsIdentity>,
     digests: Mutex<FileDigests>,
-    /// See [`Store::set_mistake_count`].
+    /// The number of mistakes that keep changed files from being used, for the metric.
     mistake_count: AtomicUsize,
-    /// See [`Store::take_new_lists`].
+    /// The revocation lists may have changed since [`Store::take_new_lists`] was last called, so
+    /// connected clients have to be checked again.
     has_new_lists: AtomicBool,
     /// The store of the listener that has taken over this one's connections.
     successor: OnceLock<Arc<Self>>,
@@ -85,7 +86,8 @@ impl Store {
         read(name, settings, files, None).map(|prepared| Self::new(name, prepared))
     }
 
-    /// Reads the files for this listener under a new name, under which no CA loses its list either.
+    /// Reads the files for this listener under a new name. As in any reload, they are compared with
+    /// those in use, so that a CA cannot lose its revocation list unnoticed.
     pub fn renamed(
         &self,
         name: &str,
@@ -155,7 +157,8 @@ impl Store {
         *self.digests.lock() = digests;
         let closes = identity.clients.closes_revoked;
         let before = self.current.swap(Arc::new(identity));
-        // A wrong list that is taken back spares the clients that are not closed yet.
+        // Also signal a change if only the former lists closed clients. When an operator takes a
+        // wrong list back, the clients that are not closed yet are then spared.
         self.has_new_lists.fetch_or(closes || before.clients.closes_revoked, Release);
         self.set_mistake_count(0);
     }
@@ -213,7 +216,8 @@ impl Store {
         let clients = &identities[0].1.clients;
         let of_cas =
             clients.first_to_expire().map(|dates| ("a CA of the clients".to_owned(), dates));
-        // Lists are renewed shortly before they expire.
+        // A list is reported only once it has expired, because it is normal to renew lists shortly
+        // before that.
         let of_lists = clients.revocation.good_until().filter(|end| *end < now);
         let of_lists = of_lists.map(|end| ("a list of revoked clients".to_owned(), (0, end)));
         let all = of_certificates.chain(of_cas).chain(of_lists);

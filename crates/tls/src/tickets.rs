@@ -100,7 +100,8 @@ pub fn local_secret() -> &'static Secret {
 
 /// Uses the [`local_secret`] of the old process. It has no effect after a listener has been read.
 pub fn inherit_local_secret(secret: Secret) {
-    // In that case clients make full handshakes, which only costs time.
+    // If a secret is set already, the old process's tickets cannot be opened. Its clients then make
+    // full handshakes, which only costs time.
     LOCAL.set(secret).ok();
 }
 
@@ -109,7 +110,8 @@ fn now(clock: &dyn TimeProvider) -> u64 {
 }
 
 struct Keys {
-    /// The first one issues tickets, all open them, as for the datagrams of the cluster.
+    /// The secrets that keys are derived from. The first issues tickets and all open them, so that
+    /// a secret can be replaced without invalidating tickets.
     secrets: Arc<[Secret]>,
     bound_to: Fingerprint,
     expiry: SessionExpiry,

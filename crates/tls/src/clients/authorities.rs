@@ -87,7 +87,9 @@ impl CaFile<'_> {
     }
 }
 
-/// Those from which every way up has a revoked certificate. CAs that have signed each other would otherwise keep each other in.
+/// The positions of the certificates whose every path to a root has a revoked certificate. The
+/// search goes down from the roots, because two CAs that have signed each other would otherwise
+/// keep each other trusted.
 pub(super) fn cut_off(listed: &[ListedCertificate], revocation: &Revocation) -> Vec<usize> {
     let mut open: Vec<_> = (0..listed.len()).filter(|at| !is_top(listed, *at)).collect();
     let is_reached = |at: usize, open: &[usize]| {
@@ -188,7 +190,8 @@ fn authorities(pem: &PemFile, file: &mut FileReport<'_>) -> Option<Vec<Certifica
     all_good.then_some(authorities)
 }
 
-/// Names a certificate that signs for no client, which is intended for a device's own, or that signs without being marked as a CA.
+/// Reports two kinds of certificates in `client_ca`: one that cannot sign for clients, which is
+/// intended if it is a device's own, and one that can sign although it is not marked as a CA.
 fn report_limit(facts: &CertificateFacts, all: &[CertificateFacts], file: &mut FileReport<'_>) {
     let profile = Profile::read(&facts.der).ok_or(Fault::Malformed);
     let name = &facts.name;

@@ -25,7 +25,7 @@ pub(super) enum CaAccess {
 #[derive(Debug, Default)]
 pub(super) struct CaHistory {
     listed: Vec<CertificateFacts>,
-    /// The latest comes first.
+    /// The CAs that have been removed from `client_ca`, the latest first.
     former: Vec<CertificateFacts>,
 }
 
@@ -66,7 +66,8 @@ impl CaChange<'_> {
         let Some(key) = self.signer_of(list) else {
             let has_former_ca =
                 self.before.listed.iter().any(|ca| self.after.lists(&ca.public_key));
-            // Until a client sends it, the CA may be below any other.
+            // The list's CA is unknown. Until a client has sent it as an intermediate, it may be
+            // below any CA that stays in `client_ca`.
             return if anchors.is_empty() && has_former_ca {
                 CaAccess::Possible
             } else {
@@ -74,7 +75,8 @@ impl CaChange<'_> {
             };
         };
         match self.access_of(key, &mut Vec::new()) {
-            // Removing a CA and its list together shows intent.
+            // The operator has removed the CA together with its list, so that is no accident. The
+            // list is only still needed if clients have sent this CA below one that stays.
             CaAccess::Possible if self.before.lists(key) && !self.after.lists(key) => by_anchors,
             access => access.max(by_anchors),
         }
@@ -89,7 +91,9 @@ impl CaChange<'_> {
         self.after.all().find(is_signer).map(|ca| &*ca.public_key)
     }
 
-    /// `visited`: the keys that were tried, because CAs may have signed each other.
+    /// Whether the clients of the CA with this key can get in, by any of its certificates.
+    /// `visited` has the keys that were tried, which ends the search where CAs have signed each
+    /// other.
     fn access_of(&self, key: &[u8], visited: &mut Vec<Vec<u8>>) -> CaAccess {
         if visited.iter().any(|other| other == key) {
             return if self.after.lists(key) { CaAccess::Open } else { CaAccess::Closed };
@@ -108,7 +112,8 @@ impl CaChange<'_> {
             return CaAccess::Open;
         }
         if issuers.is_empty() {
-            // Any listed CA but a sibling may be above the unknown issuer.
+            // The issuer of this intermediate is unknown, so it may be below any listed CA, except
+            // another intermediate of the same issuer.
             let is_below_one = ca.issuer != ca.subject
                 && (self.after.listed.iter())
                     .any(|other| other.issuer != ca.issuer || other.issuer == other.subject);

@@ -20,11 +20,13 @@ pub(crate) struct ListCoverage {
     pub(crate) has_lost_list: bool,
 }
 
-/// A list that needs a successor when the files are read again.
+/// A revocation list that is in force. When the files are read again, they must still have it, or a
+/// list that replaces it.
 #[derive(Debug)]
 struct ExpectedList {
     list: Arc<Crl>,
-    /// The [`Crl::anchors`] of its predecessors.
+    /// The keys in `client_ca` below which clients sent this list's CA while earlier lists of that
+    /// CA were in force.
     earlier_anchors: BTreeSet<Vec<u8>>,
 }
 
@@ -35,8 +37,9 @@ impl ExpectedList {
 }
 
 impl ListCoverage {
-    /// Compares newly `read` lists with the former ones, and adds those that are lost, each with a
-    /// mistake.
+    /// Compares the newly `read` lists with the former ones, and returns the new coverage. A former
+    /// list that is missing but still needed is reported as a mistake and added to `read`, so that
+    /// its revoked clients stay out.
     pub(super) fn follow(
         &self,
         read: &mut Revocation,
@@ -46,7 +49,8 @@ impl ListCoverage {
         let cas = self.cas.next(&context.authorities);
         let algorithms = &context.algorithms;
         let change = CaChange { before: &self.cas, after: &cas, revocation: read, algorithms };
-        // This also finds the signers of successors, whose entries may revoke a CA.
+        // As a side effect, `is_lost` finds the signers of the new lists. `access` needs those to
+        // see which CAs are revoked, so all results are collected first.
         let missing = self.expected.iter().filter(|one| self.is_lost(&one.list, read, context));
         let mut lost = Vec::new();
         for former in missing.collect::<Vec<_>>() {
@@ -66,7 +70,8 @@ impl ListCoverage {
                 Arc::ptr_eq(list, &former.list) || list.is_by_ca_of(&former.list, algorithms)
             });
             let predecessors: Vec<_> = predecessors.collect();
-            // A stranger's list that came with a wrong file may leave with it.
+            // If lists were lost, the file may be a wrong one. A new list of an unknown CA in it is
+            // not expected again, or restoring the right file would count as a loss.
             let is_stranger = predecessors.is_empty() && list.signer().is_none();
             (lost.is_empty() || !is_stranger).then(|| ExpectedList {
                 list: Arc::clone(list),
@@ -76,8 +81,9 @@ impl ListCoverage {
         Self { expected: expected.collect(), cas, has_lost_list: !lost.is_empty() }
     }
 
-    /// A CA may split its list by distribution points, and may move them. So a part only counts as
-    /// lost if fewer parts are left.
+    /// Whether `read` has no replacement for the `former` list. A CA may split its list by
+    /// distribution points, and may change these. So a part only counts as lost if the CA has fewer
+    /// parts than before.
     fn is_lost(&self, former: &Crl, read: &Revocation, context: &CrlContext<'_>) -> bool {
         let is_of_ca = |list: &&Arc<Crl>| list.is_by_ca_of(former, &context.algorithms);
         let successors: Vec<_> = read.lists().iter().filter(is_of_ca).collect();

@@ -32,7 +32,8 @@ pub(crate) struct Crl {
     /// The list encodes the issuer's name in other bytes than the CA's certificate.
     pub(crate) is_reencoded: bool,
     signer: OnceLock<Vec<u8>>,
-    /// See [`Self::anchors`]. `None`: the signer is in `client_ca`.
+    /// The keys in `client_ca` below which clients have sent the list's CA as an intermediate.
+    /// `None`: the signer is in `client_ca` itself.
     anchors: Option<Mutex<BTreeSet<Vec<u8>>>>,
 }
 
@@ -170,7 +171,8 @@ impl Crl {
         ca.subject == self.issuer.canonical || self.may_be_by(ca.key_id.as_deref())
     }
 
-    /// Two CAs of one name have different keys, and most lists name theirs.
+    /// Whether the list may be signed by the key with this identifier, which tells two CAs of one
+    /// name apart. `true` if either identifier is missing.
     fn may_be_by(&self, key_id: Option<&[u8]>) -> bool {
         match (self.key_id.as_deref(), key_id) {
             (Some(own), Some(other)) => own == other,
@@ -274,8 +276,9 @@ fn signer<'a>(
     Some(None)
 }
 
-/// Whether the CA has signed a list that would replace this one. A list without a key identifier,
-/// as OpenSSL writes it, may be damaged or be that of the CA's former key. Then it does not matter.
+/// Whether `ca` has signed another list that replaces `list`. If a list has the CA's name, no key
+/// identifier (as OpenSSL writes it) and a signature that does not match, it may be damaged or be
+/// signed by the CA's former key. With a replacement, that need not be reported as a mistake.
 fn is_outdated(list: &Crl, ca: &CertificateFacts, context: &CrlContext<'_>) -> bool {
     context.lists.iter().flatten().flatten().any(|(_, other)| {
         other.issuer.canonical == list.issuer.canonical

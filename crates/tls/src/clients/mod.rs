@@ -28,7 +28,8 @@ pub(super) struct ClientVerification {
     pub(super) recheck: Option<RevocationRecheck>,
     /// A certificate is revoked, and `on_revoked` is "close".
     pub(super) closes_revoked: bool,
-    /// See [`crate::Store::client_digest`].
+    /// A digest that is equal on all instances that accept the same client certificates. `None`: no
+    /// certificates are requested.
     pub(super) digest: Option<u64>,
 }
 
@@ -36,7 +37,8 @@ pub(super) struct ClientVerification {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FormerVerification<'a> {
     pub(super) clients: &'a ClientVerification,
-    /// Whether it replaces what cannot be used. Otherwise it only shows what is missing.
+    /// Whether parts of the former verification replace files that cannot be used now. Otherwise it
+    /// only serves to notice revocation lists that have gone missing.
     pub(super) keeps_last_good: bool,
 }
 

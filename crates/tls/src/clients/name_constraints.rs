@@ -59,11 +59,13 @@ impl GeneralName {
         self.kind == name.kind && (self.kind != OTHER_NAME || self.value == name.value)
     }
 
-    /// Whether it lies within a constraint of its own kind. `None`: that cannot be told.
+    /// Whether this name lies within `base`, a constraint of the same kind. `None`: that cannot be
+    /// told.
     fn is_within(&self, base: &[u8]) -> Option<bool> {
         let name = &self.value[..];
         match self.kind {
-            // Both are series of whole values, so a common beginning ends with one.
+            // Both are sequences of complete DER values, so a prefix of bytes cannot end in the
+            // middle of an attribute.
             DIRECTORY => Some(name.starts_with(base)),
             DNS => Some(is_in_domain(name, base)),
             EMAIL => is_mailbox_within(name, base),
@@ -143,7 +145,8 @@ pub(super) fn names_of(certificate: &Profile<'_>, is_client: bool) -> Option<Vec
             COMMON_NAME if has_common_name_as_host => DNS,
             _ => continue,
         };
-        // Programs in C would read another name.
+        // Refuse a name with a NUL: a program in C would stop there, and read another name than the
+        // one that was checked.
         let text = attribute.text.filter(|text| !text.contains('\0'))?;
         if kind == EMAIL || looks_like_host_name(&text) {
             names.push(GeneralName { kind, value: text.into_bytes() });
@@ -180,7 +183,9 @@ pub(super) fn allow(constraints: &[u8], names: &[GeneralName]) -> Option<bool> {
     Some(true)
 }
 
-/// `None`: it has a minimum or a maximum, which RFC 5280 forbids. Some CAs write the default minimum of 0.
+/// The name on which a constraint's `GeneralSubtree` is based. `None`: the subtree is malformed, or
+/// has a minimum or a maximum, which RFC 5280 forbids. The default minimum of 0 is accepted,
+/// because some CAs write it.
 fn base_of(subtree: &[u8]) -> Option<GeneralName> {
     match der::first(der::contents(subtree))? {
         (base, [] | [0x80, 1, 0]) => GeneralName::read(base),
@@ -188,7 +193,8 @@ fn base_of(subtree: &[u8]) -> Option<GeneralName> {
     }
 }
 
-/// Two labels or more. `meter-7` is the name of a device, and no constraint on host names applies to it.
+/// Whether a common name looks like a host name, with two labels or more. `meter-7` is the name of
+/// a device, and no constraint on host names applies to it.
 fn looks_like_host_name(text: &str) -> bool {
     let is_label = |label: &str| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
@@ -227,7 +233,8 @@ fn split_mailbox(mailbox: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&mailbox[..at], &mailbox[at + 1..]))
 }
 
-/// `None`: it has no host, or a user before it, behind which readers would find different hosts.
+/// The host of a URI. `None`: it has none, or has a user (`user@host`), with which parsers disagree
+/// on the host.
 fn host_of_uri(uri: &[u8]) -> Option<&[u8]> {
     let colon = uri.iter().position(|byte| *byte == b':')?;
     let rest = uri[colon..].strip_prefix(b"://")?;

@@ -158,7 +158,8 @@ impl<'a> Ascent<'a> {
     }
 }
 
-/// Whether a path may end here: nothing is above it but CAs that it is above as well.
+/// Whether a path may end at this certificate: it has no issuer in `client_ca`, or all CAs above it
+/// are also below it, because they have signed each other.
 pub(super) fn is_top(listed: &[ListedCertificate], at: usize) -> bool {
     above(listed, at).into_iter().all(|other| above(listed, other).contains(&at))
 }

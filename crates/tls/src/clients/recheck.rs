@@ -21,7 +21,8 @@ use webpki::Error;
 
 #[derive(Debug)]
 pub(crate) struct RevocationRecheck {
-    /// One for each file of CAs. They also find paths to revoked CAs.
+    /// One verifier for each file of CAs. They know no revocation list, so they also find the paths
+    /// that lead through revoked CAs.
     verifiers: Vec<ClientVerifier>,
     revocation: Revocation,
     rules: RevocationRules,
@@ -37,7 +38,8 @@ impl RevocationRecheck {
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Self {
         let rules = RevocationRules { crl_expired: CrlExpired::Accept, algorithms };
-        // A client may have got in under a higher limit.
+        // Ignore `client_intermediates_max`: a connected client may have been verified under a
+        // higher limit, and must still be found if it is revoked.
         let settings = ClientSettings { intermediates_max: None, ..settings.clone() };
         let mut verifiers = Vec::new();
         let mut revoked_cas = BTreeSet::new();
@@ -50,7 +52,8 @@ impl RevocationRecheck {
         Self { verifiers, revocation, rules, revoked_cas }
     }
 
-    /// `chain`: the certificates that the client has sent, its own first.
+    /// Whether the current lists revoke a connected client. `chain` has the certificates that it
+    /// has sent, its own first.
     pub(crate) fn revokes(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
         let chain = chain.get(..=INTERMEDIATES_MAX).unwrap_or(chain);
         if !chain.iter().any(|certificate| self.may_revoke(certificate)) {
@@ -85,7 +88,8 @@ impl RevocationRecheck {
         let (own, intermediates) = chain.split_first()?;
         let lists = self.revocation.valid_at(now);
         let listed = verifier.listed();
-        // webpki returns only one error of all paths, and a client can provoke others.
+        // Whether there is a path is recorded in the callback, and not read from the error: webpki
+        // returns one error for all paths, and a client can provoke another one than `CertRevoked`.
         let has_path = Cell::new(false);
         let outcome = verifier.verify(own, intermediates, at, &|path, anchor| {
             has_path.set(true);

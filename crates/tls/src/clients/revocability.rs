@@ -9,7 +9,9 @@ use crate::files::report::{FileReport, shortened};
 
 const ADD_LIST: &str = "add a list for each CA to crl, an empty one if it has revoked nothing";
 
-/// An empty list would end the warning, and the clients that the other key revokes would stay.
+/// The advice for a CA that has no list, while another key of the same name has one. The usual
+/// advice, an empty list, would end the warning, but the clients of this key that the other list
+/// names would still get in.
 const SIGN_WITH_EACH_KEY: &str = "the list of another key of that name does not apply, so have each key sign a list of its own \
                                   revoked certificates, and add it to crl";
 
@@ -123,8 +125,10 @@ fn report_lists(
     }
 }
 
-/// Many CAs put all revoked certificates on one list after a change of keys, and sign it with the
-/// new key. A list of the old key that is empty, or is not renewed any more, only looks like its own.
+/// Warns if the list of a later key of this CA has entries that the list of this key lacks. After a
+/// change of keys, many CAs put all revoked certificates on one list and sign it with the new key,
+/// which revokes no certificate of the old key. A list of the old key that is empty or no longer
+/// renewed hides that.
 fn report_list_of_later_key(
     ca: &CertificateFacts,
     cas: &[&CertificateFacts],
@@ -152,7 +156,8 @@ fn report_list_of_later_key(
     }
 }
 
-/// A path ends at such an intermediate, so no list above it is consulted.
+/// Warns of an intermediate whose issuer is not in the file. A client's path ends at that
+/// intermediate, so no list that could revoke it is consulted.
 fn report_missing_issuer(
     ca: &ListedCertificate,
     cas: &[&CertificateFacts],

@@ -102,7 +102,8 @@ impl Revocation {
     /// Keeps a former list in force.
     pub(crate) fn keep(&mut self, former: &Arc<Crl>) {
         if former.signer().is_some() {
-            // A successor with a damaged signature would refuse all clients of the CA.
+            // Drop new lists that name the same key but were not verified with it. With a damaged
+            // signature, such a list would refuse all clients of the CA.
             let key_id = former.key_id.as_deref();
             self.lists.retain(|list| list.signer().is_some() || !list.names_signer(key_id));
         }
@@ -228,7 +229,9 @@ impl Revocation {
         lists.into_iter().flat_map(|list| {
             let key_id = list.key_id.as_deref().unwrap_or_default();
             let issuer = &*list.issuer.written;
-            // Earlier releases accept the clients that such a list revokes, so their tickets are not valid here.
+            // Earlier releases ignore a list that encodes its issuer's name differently than the CA
+            // does, and issue tickets to the clients that it revokes. This marker changes the
+            // fingerprint, so that those tickets are not valid here.
             let reencoded = list.is_reencoded.then_some(&b"respelt"[..]);
             [issuer, key_id].into_iter().chain(reencoded).chain(list.serials())
         })

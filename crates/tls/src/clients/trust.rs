@@ -103,7 +103,8 @@ impl ClientTrust {
     }
 }
 
-/// The latest expiry under each name, because a renewed CA is there twice.
+/// Until when the CAs of each canonical name can vouch for clients. A renewed CA is in the file
+/// twice, and the later time counts.
 fn ends(listed: &[ListedCertificate]) -> BTreeMap<Vec<u8>, i64> {
     let mut ends = BTreeMap::new();
     for (ListedCertificate { facts, .. }, end) in listed.iter().zip(path::ends(listed)) {
@@ -130,7 +131,9 @@ impl Fingerprint {
         authorities: &[&CertificateFacts],
         revocation: &Revocation,
     ) -> Self {
-        // Earlier releases let every certificate of the file sign. A forger could renew their tickets for ever, so those are not valid here.
+        // Earlier releases let every certificate in `client_ca` sign others, even a device's own. A
+        // client with a certificate forged that way could renew its ticket for ever. This marker
+        // changes the fingerprint, so that those tickets are not valid here.
         let has_devices = authorities.iter().any(|facts| facts.may_sign().is_err());
         let devices = has_devices.then_some(&b"devices do not sign"[..]);
         let authorities: BTreeSet<&[u8]> =

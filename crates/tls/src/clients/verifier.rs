@@ -36,7 +36,7 @@ const NAMES_BYTES_MAX: usize = 65_000;
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     anchors: Anchors,
-    /// In the order of the anchors.
+    /// The certificates of `client_ca`, in the same order as `anchors`.
     listed: Vec<ListedCertificate>,
     /// The positions of the self-signed ones among them, by their bytes.
     devices: HashMap<Vec<u8>, usize>,
@@ -96,7 +96,8 @@ impl ClientVerifier {
         let intermediates = intermediates.get(..INTERMEDIATES_MAX).unwrap_or(intermediates);
         let chain = PeerChain::new(end_entity, intermediates);
         let algorithms = &self.rules.algorithms;
-        // webpki gives up after 100 signatures, and many devices may have one name.
+        // A self-signed certificate that is itself in `client_ca` is verified against that entry
+        // alone. Many devices may have one name, and webpki gives up after 100 signatures.
         let device = self.devices.get(&**end_entity);
         let verified = self.anchors.verify(chain, algorithms, |chain, anchors, algorithms| {
             let certificate = EndEntityCert::try_from(chain.end_entity)?;
@@ -120,7 +121,8 @@ impl ClientVerifier {
             (Err(error @ Error::CertRevoked), _) | (Err(error), None) => {
                 Err(to_rustls_error(error))
             }
-            // That path had valid signatures, so it is the one that the client meant.
+            // The path that `check_path` refused had valid signatures, so it is the one that the
+            // client meant. Its fault says more than webpki's error.
             (Err(_), Some(refusal)) => {
                 Err(CertificateError::Other(OtherError(Arc::new(refusal))).into())
             }

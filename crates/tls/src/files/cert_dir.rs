@@ -58,7 +58,8 @@ pub(crate) fn pairs<'k>(
     Some(pairs.into_iter().map(pair).collect())
 }
 
-/// Whether all releases know the layout of this pair.
+/// Whether this pair has one of the layouts that all releases read, such as `NAME.crt` with
+/// `NAME.key`. Earlier releases ignored the others.
 pub(crate) fn is_plain(settings: &ServerSettings, pair: &PairSettings) -> bool {
     let folder = settings.cert_dir.as_deref().unwrap_or_else(|| Path::new(""));
     is_plain_in(folder, &(pair.cert.clone(), pair.key.clone()))
@@ -92,7 +93,8 @@ pub fn keys_in_folder(settings: &ServerSettings, files: &TlsFiles<'_>) -> Vec<Pa
 
 struct FolderScan<'a, 'f> {
     files: &'a TlsFiles<'f>,
-    /// By each of their two files.
+    /// The pairs that were found at the last reading, by the path of the certificate and by that of
+    /// the key.
     known: HashMap<&'a Path, &'a PairSettings>,
 }
 

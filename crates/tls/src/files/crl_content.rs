@@ -65,7 +65,8 @@ impl CrlContent {
         let (frame, entries) = split_off_entries(&der).unwrap_or_else(|| (der.clone(), &[]));
         let (_, list) = x509_parser::parse_x509_crl(&frame)?;
         if list.iter_revoked_certificates().next().is_some() {
-            // Entries that were not split off would be missed.
+            // Only the entries that were split off are read below. If any are left here, refuse the
+            // list, or their certificates would not count as revoked.
             return Err(nom::Err::Error(X509Error::InvalidCertificate).into());
         }
         check_extensions(&list)?;
@@ -169,7 +170,8 @@ fn revoked_serials(list: &[u8], mut entries: &[u8]) -> Result<Vec<Range<usize>>,
         if entry.extensions().iter().any(|extension| extension.critical) {
             return Err(CrlFault::CriticalEntry);
         }
-        // This reason ends a hold (§6.3.3 k). Some CAs also write it into complete lists.
+        // `removeFromCRL` takes back a temporary revocation (§6.3.3 k). It is meant for delta
+        // lists, but some CAs also write it into complete ones.
         if entry.reason_code().is_some_and(|(_, reason)| reason == ReasonCode::RemoveFromCRL) {
             continue;
         }

@@ -76,7 +76,8 @@ impl<'a> TlsFiles<'a> {
         self.read_and_record(&self.read, path)
     }
 
-    /// For files that grow with the number of clients.
+    /// Reads a file with the higher size limit, for files that grow with the number of clients,
+    /// such as revocation lists.
     pub(super) fn read_long(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.read_and_record(&self.read_long, path)
     }

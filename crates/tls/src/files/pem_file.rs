@@ -33,7 +33,7 @@ pub(crate) enum SectionContent {
 impl SectionContent {
     fn of(section: &PemSection) -> Self {
         match section.label.as_str() {
-            // SSLeay wrote the second one.
+            // `X509 CERTIFICATE` is the label that SSLeay, the predecessor of OpenSSL, wrote.
             "CERTIFICATE" | "X509 CERTIFICATE" => Self::Certificate,
             "TRUSTED CERTIFICATE" => Self::TrustedCertificate,
             "ENCRYPTED PRIVATE KEY" => Self::EncryptedKey,
@@ -171,7 +171,8 @@ impl PemFile {
 }
 
 pub(crate) fn decode(section: &PemSection, file: &mut FileReport<'_>) -> Option<Vec<u8>> {
-    // rustls' decoder needs text. With the label of a key, its run time does not depend on the content.
+    // rustls' decoder needs PEM text. Keys get the label `PRIVATE KEY`, for which it decodes in
+    // constant time, so that the timing reveals nothing of the key.
     let is_key = SectionContent::of(section).is_key();
     let label = if is_key { "PRIVATE KEY" } else { "CERTIFICATE" };
     let text = section.canonical(label);

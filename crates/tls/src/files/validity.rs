@@ -6,7 +6,8 @@ use rustls::pki_types::UnixTime;
 use std::time::Duration;
 use x509_parser::time::ASN1Time;
 
-/// Certificates are warned of when a sixth of their lifetime is left: tools renew at a third, so half of that time has passed.
+/// A certificate causes a warning when a sixth of its lifetime is left. Tools renew it when a third
+/// is left, so by then the renewal has failed for half of its time.
 const SHARE_LEFT: i64 = 6;
 
 /// The longest remaining time that causes a warning, however long the lifetime is.

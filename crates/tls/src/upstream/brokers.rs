@@ -24,7 +24,8 @@ pub(crate) struct BrokerVerifier {
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Replaces the names of variants in errors.
+/// Why a broker's certificate is refused, in words. rustls would print only the name of an error
+/// variant.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Unfit(&'static str);
@@ -61,7 +62,9 @@ impl BrokerVerifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    /// Verifies signatures where rustls' functions cannot: for X.509 v1 in `ca`, and where none counts. `None`: those have to do it.
+    /// Verifies a handshake signature in the two cases that rustls' functions do not cover:
+    /// `verify` is off, so any signature passes, or the certificate is of X.509 v1 and itself in
+    /// `ca`. `None`: the caller has to use rustls' functions.
     fn verify_signature(
         &self,
         message: &[u8],

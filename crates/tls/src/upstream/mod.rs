@@ -243,7 +243,8 @@ fn anchors_in(
     for facts in &known {
         match facts.anchor() {
             Ok(anchor) => match facts.may_sign() {
-                // Earlier releases accept the second, and refusing it would cut off all brokers.
+                // A CA that is marked only by `keyCertSign` is accepted, as in earlier releases.
+                // Refusing it would cut off all brokers.
                 Ok(()) | Err(NotACa::OnlyByKeyUsage) => anchors.push(anchor),
                 Err(why) => {
                     let name = &facts.name;
