@@ -31,7 +31,8 @@ pub struct BrokerAddresses {
 }
 
 impl DualStack {
-    /// Replaces the aliases. A broker whose addresses are the same keeps its current one.
+    /// Replaces the aliases, which say what addresses belong to one broker. A broker whose
+    /// addresses have not changed keeps its current one.
     pub fn set(&self, aliases: Aliases) {
         if *self.aliases() == aliases {
             return;
@@ -46,7 +47,7 @@ impl DualStack {
         self.aliases.send_replace(Arc::new(aliases));
     }
 
-    /// The aliases as they are.
+    /// The current aliases: the further addresses of each broker that has several.
     pub fn aliases(&self) -> Arc<Aliases> {
         Arc::clone(&self.aliases.borrow())
     }

@@ -40,7 +40,8 @@ static HAS_OPTION: LazyLock<bool> = LazyLock::new(|| {
         SocketFlags::CLOEXEC,
         None,
     );
-    // A lack of descriptors says nothing about the option.
+    // If no socket can be opened for the test, as for lack of descriptors, assume that the option
+    // works.
     trial.map_or(true, |socket| set_whole_range(&socket).is_ok())
 });
 
@@ -65,7 +66,8 @@ impl LocalPorts {
     }
 }
 
-/// Call it before a socket connects to a broker.
+/// Lets the kernel search both halves of the port range at once, if the first half has been used up
+/// before. Call it before a socket connects to a broker.
 pub fn before_connect(socket: &impl AsFd) {
     if HAS_REACHED_SECOND_HALF.load(Relaxed) && *HAS_OPTION {
         // The connect works without it.
@@ -73,7 +75,8 @@ pub fn before_connect(socket: &impl AsFd) {
     }
 }
 
-/// Call it when the socket has got its port.
+/// Notices when the kernel hands out a port of the second half of the range, from which on
+/// `before_connect` sets the option. Call it when the socket has got its port.
 pub fn after_connect(socket: &impl AsFd) {
     if HAS_REACHED_SECOND_HALF.load(Relaxed) {
         return;

@@ -12,7 +12,8 @@ use tidegate_tier::orders::lifted::LiftedOrders;
 use tidegate_tier::orders::{Order, OrderEntry, OrderLimitError, OrderSubject};
 use tokio::sync::{Notify, watch};
 
-/// Orders end by the wall clock, which may be set.
+/// The longest sleep between two checks for expired orders. Orders end by the wall clock, which may
+/// be set forward during a sleep.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// The operators' orders of this instance, with notification of their changes. Clones share the
@@ -125,7 +126,8 @@ fn log(entry: &OrderEntry) {
         OrderSubject::NamedDrain { pool, endpoint, .. } => {
             crate::info!(pool, %endpoint, what = %"drain", on, "order written");
         }
-        // A flood has hundreds of sources, some of which are logged where they are banned.
+        // Automatic bans are logged only at `debug`, because a flood has hundreds of sources. The
+        // code that bans them logs some of them.
         OrderSubject::Ban { network, is_automatic: true } => {
             crate::debug!(%network, on, "ban written");
         }

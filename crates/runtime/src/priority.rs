@@ -13,13 +13,15 @@ pub const CONTROL_THREAD: &str = "tidegate-control";
 /// A thread of this niceness gets a tenth of a saturated core.
 const NICENESS: i32 = 10;
 
-/// A worker with time to spare returns the core sooner.
+/// If a yield keeps the thread off its core for longer than this, the core counts as saturated. A
+/// worker with time to spare returns the core sooner.
 const SATURATED_AFTER: Duration = Duration::from_millis(2);
 
 /// On a saturated core, giving way makes work take longer by one part in this many.
 const WORK_PER_WAIT: u32 = 10;
 
-/// A longer wait is a stall of the process, and says nothing about the core.
+/// The longest wait after a yield that is taken into account. A longer one is a stall of the whole
+/// process, and says nothing about the core.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 thread_local! {
@@ -34,9 +36,11 @@ pub fn lower() {
     lower_by(NICENESS);
 }
 
-/// Lowers the priority of the calling thread; on Linux, niceness is per thread. If a sandbox refuses that, the priority stays.
+/// Lowers the priority of the calling thread; on Linux, niceness is per thread. If a sandbox
+/// refuses that, the priority stays.
 ///
-/// It also stays in a debug build, which is so slow that its replies would miss their deadlines beside other load.
+/// A debug build keeps its priority, because it is so slow that its replies would miss their
+/// deadlines beside other load.
 pub fn lower_by(niceness: i32) {
     if !cfg!(debug_assertions) {
         rustix::process::nice(niceness).ok();
@@ -56,7 +60,9 @@ pub fn give_way() {
     }
 }
 
-/// On a saturated core each yield costs a whole time slice, so a walk that yielded after every piece would take seconds.
+/// Until when the thread does not yield again, if this yield found the core saturated. Each yield
+/// then costs a whole time slice, so a visit of all connections that yielded after every piece
+/// would take seconds.
 fn paused_until(yielded_at: Instant, resumed_at: Instant) -> Option<Instant> {
     let waited = resumed_at.saturating_duration_since(yielded_at);
     (waited > SATURATED_AFTER).then(|| resumed_at + waited.min(WAIT_MAX) * WORK_PER_WAIT)

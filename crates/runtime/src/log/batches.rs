@@ -11,7 +11,8 @@ const BATCH_BYTES_MAX: usize = 4096;
 /// After a batch, further lines gather for this long. A line after a quiet time is written at once.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// For the log's thread, which writes whole lines, and flushes when its queue is empty.
+/// A writer that gathers lines and writes them in batches. It relies on the log's thread, which
+/// passes whole lines and flushes when its queue is empty.
 pub(super) struct Batches<W> {
     output: W,
     lines: Vec<u8>,
@@ -48,7 +49,8 @@ impl<W: Write> Write for Batches<W> {
             return Ok(());
         }
         let written = self.write_lines();
-        // While it sleeps here and not on its queue, no worker has to wake it.
+        // Let further lines gather. While the log's thread sleeps here, and does not wait on its
+        // queue, no worker has to wake it for a line.
         #[expect(clippy::disallowed_methods, reason = "the log's own thread")]
         std::thread::sleep(PAUSE);
         written

@@ -53,7 +53,8 @@ struct Controls {
     format: reload::Handle<FormatLayer, Registry>,
     writer: NonBlocking,
     refused_lines: Arc<AtomicUsize>,
-    /// The filter and the format, for [`access`].
+    /// Whether the filter lets the access log through. [`access`] bypasses the subscriber, so it
+    /// needs this copy, and that of the format in `is_json`.
     logs_access: AtomicBool,
     is_json: AtomicBool,
 }
@@ -169,7 +170,8 @@ pub fn access(message: &str, add_fields: impl FnOnce(&mut AccessLine)) {
     });
 }
 
-/// Directives for spans and fields do not apply to the access log.
+/// Whether `filter` enables the access log. Directives for spans and fields are ignored, because
+/// its lines bypass the subscriber.
 fn logs_access(filter: &EnvFilter) -> bool {
     let directives = filter.to_string();
     let plain = directives.split(',').filter(|one| !one.is_empty() && !one.contains(['[', ']']));

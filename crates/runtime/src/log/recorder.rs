@@ -12,7 +12,7 @@ use tracing_subscriber::layer::{Context, Layer};
 
 static JOURNAL: Mutex<Option<Journal>> = Mutex::new(None);
 
-/// The last events with a greater number.
+/// The last `limit` events of the journal whose sequence number is greater than `number`.
 pub fn after(number: u64, limit: usize) -> Vec<Event> {
     let journal = JOURNAL.lock();
     journal.as_ref().map_or_else(Vec::new, |journal| journal.after(number, limit))

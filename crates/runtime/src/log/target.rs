@@ -52,7 +52,7 @@ impl LogTarget {
     }
 }
 
-/// The method of slices is not `const`.
+/// `bytes` without `prefix`, like `strip_prefix` of slices, which is not `const`.
 const fn strip_prefix<'a>(mut bytes: &'a [u8], mut prefix: &[u8]) -> Option<&'a [u8]> {
     while let [wanted, more @ ..] = prefix {
         match bytes {

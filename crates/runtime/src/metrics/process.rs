@@ -125,7 +125,8 @@ fn status_field(status: &str, key: &str) -> Option<u64> {
     line.split_ascii_whitespace().next()?.parse().ok()
 }
 
-/// Linux 6.2 and later report the count as the directory's size.
+/// The number of open file descriptors. Linux 6.2 and later report it as the size of
+/// `/proc/self/fd`; on earlier kernels the entries are counted.
 fn open_files(listeners: &ListenerMetrics) -> Option<u64> {
     let directory = fs::metadata("/proc/self/fd").ok()?;
     if directory.len() > 0 {
@@ -135,7 +136,8 @@ fn open_files(listeners: &ListenerMetrics) -> Option<u64> {
     Some(count_files(sockets, fs::read_dir("/proc/self/fd").ok()?))
 }
 
-/// A large process reports the `sockets` of its connections, which are nearly all of its files, and reads no entry.
+/// Counts the `entries` of `/proc/self/fd`. With many connections that would take seconds, so the
+/// number of their `sockets` is returned instead, which are nearly all of the files.
 fn count_files(sockets: u64, entries: impl Iterator) -> u64 {
     if sockets >= LISTED_MAX as u64 {
         return sockets;

@@ -20,7 +20,8 @@ pub struct Metrics {
     pub rules: Arc<RuleMetrics>,
     /// One encoder per collector, so that a failing collector only removes its own families from the scrape.
     encoders: Arc<Mutex<Vec<Encoder>>>,
-    /// Reads /proc. It is outside the lock of `encoders`, for which an upgrade waits in its pause.
+    /// The encoder of the process metrics. Reading /proc can be slow, so it runs outside the lock
+    /// of `encoders`: an upgrade needs that lock while its clients are paused.
     process: Arc<Encoder>,
     inherited: Arc<Mutex<InheritedCounters>>,
 }

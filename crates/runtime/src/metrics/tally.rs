@@ -125,7 +125,7 @@ impl ListenerTallies {
     }
 }
 
-/// Creates its collector anew at each scrape.
+/// A collector that calls `F` at each scrape, and encodes the collector that it returns.
 pub struct LiveCollector<F>(pub F);
 
 impl<F, C> Collector for LiveCollector<F>
