@@ -24,9 +24,9 @@ pub(crate) struct AddressMatch {
 pub(crate) enum MatchOrigin {
     #[default]
     Computed,
-    /// The addresses of the only file, which tidegate can read as it is.
+    /// The rule matches exactly the addresses of one file, which tidegate can read as it is.
     File,
-    /// All other addresses.
+    /// The rule matches all addresses that are not in one such file.
     OutsideOfFile,
 }
 
@@ -152,8 +152,9 @@ impl AccessRules {
         }
     }
 
-    /// `allow_file` and `deny_file`. The first also exempts from bans and from the limits for each
-    /// address, so "only these addresses" becomes a `deny_file` of all others.
+    /// The contents of `allow_file` and `deny_file`, in that order. `allow_file` also exempts from
+    /// bans and from the limits for each address, so "only these addresses" becomes a `deny_file`
+    /// of all others.
     fn lists(&self) -> [Option<AccessFile>; 2] {
         let refused = self.refused();
         let served = refused.complement();

@@ -80,7 +80,8 @@ fn tls12_choice((line, list): LineValue<'_>) -> Option<CipherChoice<'_>> {
         );
     };
     let choice = ciphers::evaluate(list).inspect_err(unknown).ok()?;
-    // Clients with DHE and an AEAD also have ECDHE. Those with CBC suites often have nothing else.
+    // A missing DHE suite with GCM or ChaCha20 needs no TODO, because its clients also have ECDHE.
+    // Clients with CBC suites often have nothing else.
     let is_replaced = |name: &str| {
         name.starts_with("DHE-") && (name.contains("GCM") || name.contains("CHACHA20"))
     };
@@ -117,13 +118,16 @@ pub(crate) fn groups(tls: &mut TomlTable, (line, list): LineValue<'_>) {
     }
 }
 
-/// Sets `crl`, after `client_ca`. OpenSSL refuses a client unless each CA on its path has a valid list. tidegate does not demand lists.
+/// Sets `crl`; `client_ca` must be set before. OpenSSL refuses a client unless each CA on its path
+/// has a valid list, but tidegate accepts the clients of a CA without one. So the listener is
+/// closed unless the file has as many lists as there are CAs.
 pub(crate) fn revocation(tls: &mut TomlTable, (line, path): LineValue<'_>, files: &dyn FileAccess) {
     let count = |path: &str, label: &str| Some(files.read(path).ok()?.matches(label).count());
     let authorities = tls.get("client_ca").and_then(TomlValue::text);
     let authorities = authorities.and_then(|path| count(path, "BEGIN CERTIFICATE"));
     match authorities.zip(count(path, "BEGIN X509 CRL")) {
-        // No list is left for an intermediate that a client sends.
+        // All lists belong to the listed CAs, so OpenSSL refused any client that sent an
+        // intermediate of its own. tidegate has to do the same.
         Some((authorities, lists)) if authorities == lists => {
             tls.set("client_intermediates_max", 0);
         }

@@ -2,7 +2,8 @@
 
 use crate::ledger::is_listed;
 
-/// The suites of TLS 1.2, each with the aliases that select it and not all others.
+/// tidegate's suites of TLS 1.2, each with the OpenSSL aliases that select it. Aliases that select
+/// all six are in `OF_ALL`.
 const TLS12_SUITES: [(&str, &str); 6] = [
     ("ECDHE-ECDSA-AES128-GCM-SHA256", "ECDSA aECDSA AES AES128 AESGCM"),
     ("ECDHE-ECDSA-AES256-GCM-SHA384", "ECDSA aECDSA AES AES256 AESGCM"),
@@ -12,10 +13,11 @@ const TLS12_SUITES: [(&str, &str); 6] = [
     ("ECDHE-RSA-CHACHA20-POLY1305", "aRSA CHACHA20"),
 ];
 
-/// Aliases that select all of them.
+/// OpenSSL aliases that select all of tidegate's TLS 1.2 suites.
 const OF_ALL: &str = "ALL DEFAULT HIGH ECDH ECDHE EECDH kECDHE kEECDH TLSv1.2";
 
-/// Aliases that select none. `RSA` is the key exchange, and `SHA256` a MAC, which these suites do not have.
+/// OpenSSL aliases that select none of tidegate's TLS 1.2 suites. `RSA` is the key exchange, and
+/// `SHA256` a MAC, which these suites do not have.
 const OF_NONE: &str = "3DES ADH AECDH AESCCM* ARIA* CAMELLIA* CBC COMPLEMENTOF* DES DH DHE DHEPSK DSA DSS ECDHEPSK EDH EXP* GOST* IDEA KRB5 \
     LOW MD5 MEDIUM NULL PSK RC2 RC4 RSA RSAPSK SEED SHA SHA1 SHA256 SHA384 SRP SSLv2 SSLv3 TLSv1 TLSv1.0 TLSv1.1 TLSv1.3 aDH aDSS aECDH \
     aGOST* aNULL aPSK aSRP eNULL kDH* kECDH kECDHEPSK kECDHe kECDHr kEDH kGOST* kPSK kRSA kRSAPSK kSRP";

@@ -79,7 +79,9 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
     }
 }
 
-/// Explains limits of brokers in pools with strict affinity. A hash cannot tell a new client from a known one.
+/// Adds a comment to pools that have both strict affinity and a connection limit for brokers.
+/// tidegate's hash cannot tell a new client from a known one, so it refuses a client whose broker
+/// is full, even if others have room.
 pub(crate) fn limits(config: &mut DraftConfig<'_>) {
     for pool in config.pools.iter_mut().filter(|pool| pool.settings.has("affinity_strict")) {
         if pool.settings.has("max_connections")

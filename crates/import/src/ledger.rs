@@ -229,7 +229,8 @@ impl<'s> Line<'s> {
             left_out.retract(statement.pos, &statement.label());
         }
         match fate(0) {
-            // The lines of its block need a ledger of their own.
+            // Only the statement itself is settled. The lines of its block must still be accounted
+            // for by a ledger of their own.
             Some(Fate::Carried) => statement.is_settled.set(true),
             Some(Fate::NoEffect) => statement.leave_out(left_out),
             _ => statement.settle(),

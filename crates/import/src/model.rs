@@ -135,7 +135,7 @@ pub(crate) struct DraftPool {
     pub(crate) endpoints: Vec<DraftEndpoint>,
     /// URLs for `discover`.
     pub(crate) names: Vec<String>,
-    /// [`DraftEndpoint::uses_resolver`] for the `names`.
+    /// Whether the source asks its own name servers, and not the system, for any of the `names`.
     pub(crate) names_use_resolver: bool,
     /// Name servers of this pool alone.
     pub(crate) resolver: Option<DraftResolver>,
@@ -213,7 +213,8 @@ impl DraftPool {
         addresses.chain(&self.names).filter_map(|address| port_of(address)).collect()
     }
 
-    /// Moves names of several brokers to `discover`. That excludes fixed endpoints, and settings for single ones.
+    /// Moves DNS names that stand for several brokers to `discover`. That key cannot be combined
+    /// with fixed endpoints or with settings for single ones, so such a pool gets a TODO instead.
     pub(crate) fn separate_names(&mut self, keyword: &str) {
         let is_plain = |endpoint: &DraftEndpoint| {
             let url = endpoint.url.clone().filter(|_| !endpoint.is_backup)?;
@@ -394,7 +395,8 @@ impl<'f> DraftConfig<'f> {
         let (kept, unused): (Vec<_>, Vec<_>) = pools.partition(|pool| used.contains(&pool.name));
         self.pools = kept;
         for pool in &mut self.pools {
-            // They are printed with the listeners that they close.
+            // Comments that close a listener are printed with that listener, and not again with its
+            // pool.
             pool.notes.split_off(|note, _| note.level == NoteLevel::Closes);
         }
         for DraftPool { pos, origin, mut notes, .. } in unused {

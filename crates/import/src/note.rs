@@ -94,13 +94,15 @@ impl Notes {
     }
 
     fn add_all(&mut self, note: &Note, positions: &[SourcePos]) {
-        // A keyword for each place as long as there are some; the others repeat the last one.
+        // Pair positions and keywords in order. If there are more positions, the last keyword is
+        // repeated.
         let last = note.keywords.last().map_or("", String::as_str);
         let keywords = note.keywords.iter().map(String::as_str).chain(std::iter::repeat(last));
         for (pos, keyword) in positions.iter().zip(keywords) {
             self.add(*pos, keyword, note.text.clone(), note.level);
         }
-        // Several keywords of one line.
+        // More keywords than positions mean that one line had several. They go to the last
+        // position.
         if let Some(pos) = positions.last().filter(|_| positions.len() == note.positions.len()) {
             for keyword in note.keywords.iter().skip(positions.len()) {
                 self.add(*pos, keyword, note.text.clone(), note.level);

@@ -22,7 +22,8 @@ const NGINX: Units = &[
     ("y", 31_536_000_000),
 ];
 
-/// Milliseconds, never less than one for a duration above zero.
+/// Parses a time of HAProxy into milliseconds. Microseconds are rounded up, so that a short time
+/// does not become zero.
 pub(crate) fn haproxy(text: &str) -> Option<u64> {
     match text.strip_suffix("us") {
         Some(micros) => micros.parse::<u64>().ok().map(|micros| micros.div_ceil(1000)),
@@ -30,7 +31,7 @@ pub(crate) fn haproxy(text: &str) -> Option<u64> {
     }
 }
 
-/// Milliseconds; `1h 30m` has several parts.
+/// Parses a time of NGINX, such as `1h 30m`, into milliseconds.
 pub(crate) fn nginx(text: &str) -> Option<u64> {
     read(text, NGINX)
 }
@@ -53,7 +54,7 @@ fn read(text: &str, units: Units) -> Option<u64> {
     Some(sum)
 }
 
-/// `1m30s`
+/// Formats milliseconds as a duration of tidegate, such as `1m30s`.
 pub(crate) fn format(milliseconds: u64) -> String {
     let mut rest = milliseconds;
     let mut text = String::new();

@@ -106,7 +106,8 @@ pub(crate) fn read(text: &str) -> Result<Vec<Rc<YamlNode>>, YamlError> {
             Event::Scalar(text, style, anchor, _) => {
                 // The text of a block begins below its `|`.
                 let line = line.saturating_add(u32::from(style == ScalarStyle::Literal));
-                // A long text may be parsed again, once for each alias.
+                // A long text counts as several nodes towards the limit, because it may be parsed
+                // again, once for each alias.
                 let size = 1 + text.len() / 64;
                 let content = YamlContent::Text(text.into_owned());
                 (Rc::new(YamlNode { line, content, size, depth: 0 }), anchor)

@@ -209,7 +209,8 @@ fn text_test(text: &str, patterns: &Patterns<'_>, files: &dyn FileAccess) -> Opt
     }
     let is_in_header = |value: &str| {
         let globs = if ignores_case { lower() } else { globs.clone() };
-        // With a pattern in one case, the result depends on the client.
+        // Only a match is a known result. A pattern that does not match this spelling may match a
+        // client that sends the header in another case.
         matches_any(&globs, value).then_some(AclTest::Upgrade(true))
     };
     Some(match (name, &*argument) {
@@ -257,7 +258,8 @@ fn number_test(text: &str, patterns: &Patterns<'_>) -> Option<AclTest> {
     })
 }
 
-/// `src_conn_cur(TABLE)`, `sc0_conn_cur(TABLE)`, `sc_conn_cur(0,TABLE)`
+/// Parses the test of a stick table's counter: `src_conn_cur(TABLE)`, `sc0_conn_cur(TABLE)` or
+/// `sc_conn_cur(0,TABLE)`, and likewise `conn_rate` and `sess_rate`.
 fn counter(name: &str, argument: &str, count: u64) -> Option<CounterTest> {
     let (prefix, counter) = name.split_once('_')?;
     let mut arguments = argument.split(',').filter(|text| !text.is_empty()).map(str::to_owned);
@@ -299,7 +301,8 @@ fn source(patterns: &Patterns<'_>, files: &dyn FileAccess) -> Result<AddressMatc
                 .ok_or_else(|| AddressError::InvalidEntry((*file).to_owned()))?;
             can_stay &= networks.len() == before + 1 && address.parse::<Network>().is_ok();
         }
-        // For tidegate, a single CR ends a comment.
+        // A file with a lone CR cannot stay in use. tidegate ends a line there, and would read the
+        // rest of a comment as an entry.
         can_stay &= !text.replace("\r\n", "").contains('\r');
     }
     Ok(AddressMatch {

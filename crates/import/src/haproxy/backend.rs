@@ -110,7 +110,8 @@ pub(super) fn pool(
         }
     }
     for name in ["server", "tunnel"] {
-        // The listener converts them. It has also explained those that it shares with this section.
+        // These time-outs become settings of the listener. Only a backend's own lines are explained
+        // here; the listener explains those that it shares with this section.
         let own = keywords::timeout(&ledger, name)
             .filter(|(line, _)| line.pos > pos && proxy.last("bind").is_none());
         if let Some((line, _)) = own {

@@ -15,7 +15,7 @@ pub(super) struct BackendChoice {
     /// The conditions of `rules`, each with its backend.
     pub(super) rules: Vec<(TomlTable, String)>,
     pub(super) default: Option<String>,
-    /// For the time in which `default` has no server.
+    /// The backend that takes the clients while `default` has no usable server.
     pub(super) fallback: Option<String>,
     /// A `use_backend` line could not be converted.
     pub(super) is_incomplete: bool,
@@ -76,7 +76,8 @@ impl<'a> BackendChooser<'a, '_> {
         choice
     }
 
-    /// Returns whether the line decides about all clients.
+    /// Converts one `use_backend` line into `choice`. Returns whether it decides about all clients,
+    /// so that no later line is reached.
     fn line(
         &mut self,
         line: &'a Line<'a>,

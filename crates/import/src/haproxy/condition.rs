@@ -296,7 +296,8 @@ fn join(left: Vec<Alternative>, right: Vec<Alternative>, is_and: bool) -> Vec<Al
     if joined.iter().any(Alternative::is_always) {
         joined.retain(Alternative::is_always);
     }
-    // An empty file may get addresses later.
+    // Drop alternatives that match no address, unless they come from a file: an empty file may get
+    // addresses later.
     joined.retain(|known| !known.addresses.set.is_empty() || !known.addresses.files.is_empty());
     joined
 }

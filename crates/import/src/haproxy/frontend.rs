@@ -22,7 +22,8 @@ struct Port<'a> {
     proxy: &'a Proxy<'a>,
     bind: &'a Statement,
     address: &'a str,
-    /// Only with `mode http`, where a port without one is that of the dashboard.
+    /// The route of MQTT over WebSocket, in a section with `mode http`. A port of such a section
+    /// without a route is that of the brokers' dashboard.
     route: Option<&'a WebSocketRoute<'a>>,
 }
 
@@ -401,12 +402,14 @@ impl<'a> Port<'a> {
         listener.settings.set_time("idle_timeout", of_backend("tunnel").or(shortest).or(Some(0)));
     }
 
-    /// The statistics page takes the requests whose path begins with its own.
+    /// Marks unused ACLs and the `stats` lines as without effect. A `stats uri` that is a prefix of
+    /// the WebSocket's path stays unmarked, which closes the listener: HAProxy would answer those
+    /// requests with its statistics page.
     fn stats(&self, ledger: &WordLedger<'_>) {
         let path = self.route.map_or("", |route| &route.path);
         ledger.ignore(|line| match line.keyword() {
             "stats" => line.word(1) != "uri" || !path.starts_with(line.word(2)),
-            // No rule uses it.
+            // An ACL that is still unmarked is used by no rule.
             keyword => keyword == "acl",
         });
     }

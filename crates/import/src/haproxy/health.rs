@@ -58,7 +58,8 @@ pub(super) fn settings(
 ) -> TomlTable {
     if !parameters.is_on("check", "no-check") {
         parameters.ignore("addr check-* no-check-* downinter fall fastinter inter port rise");
-        // As for a plain `check`, so that such servers fit into one pool.
+        // Use the time-out that a plain `check` would give, so that servers with and without it
+        // have equal settings and fit into one pool.
         let mut health = TomlTable::default();
         health.set("timeout", timeouts.of_probe(&health, INTERVAL_MS));
         return health;
@@ -84,7 +85,7 @@ pub(super) fn settings(
     for name in ["rise", "fall"] {
         health.set_some(name, parameters.number(name).map(|count| count.min(100)));
     }
-    // Probes always send the header of the pool.
+    // `check-send-proxy` needs no setting: tidegate's probes always send the pool's PROXY header.
     parameters.take("check-send-proxy");
     parameters.ignore("no-check-send-proxy downinter");
     let text = "probes go to the broker's address, with the pool's TLS on its own port and without TLS on others";
@@ -170,7 +171,8 @@ fn http(health: &mut TomlTable, option: &Line<'_>, rules: &[&Line<'_>]) {
     health.set("probe", "http");
     health.set("port", port);
     health.set("path", if path.is_empty() { "/" } else { path });
-    // A broker that answers 404 is down for HAProxy, whatever it returns at another path.
+    // Turn off tidegate's second path, which it tries after a 404. For HAProxy, a broker that
+    // answers 404 is down.
     health.set("fallback_path", "");
     health.set_some("expected_status", status);
     health.set_some("headers", Some(headers).filter(|headers| !headers.is_empty()));

@@ -27,7 +27,7 @@ struct Limit<'a> {
     section: &'a str,
     stage: Stage,
     addresses: IpRangeSet,
-    /// Number of trackers that are evaluated before it.
+    /// The number of `track-sc` rules that HAProxy evaluates before this limit.
     earlier: usize,
 }
 
@@ -40,7 +40,8 @@ pub(super) struct CounterRules<'a> {
 /// A limit in the terms of tidegate.
 struct Converted<'a> {
     table: &'a str,
-    /// Thousandths of a connection per second; or else connections.
+    /// Whether `most` is a rate, in thousandths of a connection per second. Otherwise it is a
+    /// number of concurrent connections.
     is_rate: bool,
     most: u64,
     prefixes: Vec<u64>,
@@ -161,7 +162,8 @@ impl<'a> CounterRules<'a> {
             table.iter().flat_map(|table| &table.words).flat_map(|word| word.split(','));
         let argument =
             words.find_map(|word| word.strip_prefix(&test.counter)).ok_or(LimitError::NotStored)?;
-        // A test before track-sc does not see the new connection yet.
+        // A test that comes before `track-sc` does not count the new connection yet, so HAProxy
+        // lets one more in.
         let allowed = test.count.saturating_add(u64::from(!is_counted));
         let period = time::haproxy(argument.trim_matches(['(', ')'])).filter(|period| *period > 0);
         let most = period.map_or(allowed, |period| allowed.saturating_mul(1_000_000) / period);

@@ -87,7 +87,8 @@ fn report_unused(proxies: &[Proxy<'_>], sections: &HaproxySections, config: &mut
     for proxy in proxies {
         let has_servers = proxy.last("server").or_else(|| proxy.last("server-template")).is_some();
         if config.has_pool_of(proxy.name()) && proxy.header.keyword() != "frontend" {
-            // Its lines for the side of the clients have no port.
+            // The section became a pool. Without a `bind`, its remaining lines, which concern the
+            // side of the clients, have no effect.
             if proxy.last("bind").is_none() {
                 proxy.header.block.iter().for_each(|line| line.leave_out(&mut config.left_out));
             }
@@ -101,12 +102,14 @@ fn report_unused(proxies: &[Proxy<'_>], sections: &HaproxySections, config: &mut
         }
     }
     for defaults in sections.of_kind("defaults") {
-        // The ledgers have seen the lines that a converted section inherits.
+        // Lines that a converted section inherits are accounted for already. The rest of the
+        // defaults has no effect.
         defaults.block.iter().for_each(|line| line.leave_out(&mut config.left_out));
         defaults.settle();
     }
     report_unsettled(sections.all(), &mut notes);
-    // The other branch may have whole sections, even where the condition closes no listener.
+    // Report every undecided `.if`, even if it closes no listener: the branch that was not
+    // converted may have whole sections.
     for pos in &sections.undecided {
         notes.todo(*pos, ".if", "cannot be decided here; only one branch is converted");
     }

@@ -119,7 +119,8 @@ impl<'a> RuleList<'a, '_> {
             return line.carry_all();
         }
         match action {
-            // Its readers look the variable up.
+            // Setting a variable needs no counterpart. The lines that read it look its expression
+            // up.
             "set-var" | "set-var-fmt" => line.carry_all(),
             _ if is_listed(NO_EFFECT, action) => line.ignore(),
             _ if is_listed("set-fc-* set-mark set-tos", action) => {
@@ -149,7 +150,8 @@ impl<'a> RuleList<'a, '_> {
             _ if action.starts_with("track-sc") => {
                 let addresses = self.reached(alternatives);
                 let words = line.words.get(at..condition::start(line)).unwrap_or_default();
-                // A tracker only matters to limits, which check that they know it.
+                // A `track-sc` rule refuses nobody by itself. Each limit that depends on it checks
+                // whether it can be converted.
                 line.carry_all();
                 self.found.limits.track(words, self.proxy.name(), self.stage, addresses);
             }

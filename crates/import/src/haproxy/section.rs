@@ -20,9 +20,10 @@ struct HaproxySection {
 }
 
 pub(super) struct HaproxySections {
-    /// The first is a `global` without a line of its own, for what affects all others.
+    /// All sections in order. The first is an implicit `global` section, which holds what affects
+    /// all the others.
     sections: Vec<HaproxySection>,
-    /// The conditions that HAProxy may decide otherwise.
+    /// The `.if` conditions that cannot be evaluated here, so that HAProxy may take another branch.
     pub(super) undecided: Vec<SourcePos>,
 }
 
@@ -154,7 +155,7 @@ struct Reader<'a> {
     pending: Vec<(usize, Statement)>,
 }
 
-/// The fields include the effect of the blocks around it.
+/// An open `.if` block. Its fields include the effect of the blocks around it.
 #[derive(Clone)]
 struct Branch {
     pos: SourcePos,
@@ -233,7 +234,7 @@ impl Reader<'_> {
         }
     }
 
-    /// `false` if the line is not about variables.
+    /// Applies a line that sets or unsets environment variables. `false`: it is another line.
     fn set_variable(&mut self, split: &SplitLine) -> bool {
         match &*split.words {
             [keyword, name, value] if keyword == "setenv" || keyword == "presetenv" => {
@@ -311,7 +312,9 @@ impl Reader<'_> {
                 |name: &str| self.variable(name).is_some() || self.variables.contains_key(name);
             let defined = |name: &str| is_set(name).then(|| self.variable(name).is_some());
             let result = holds(&condition, &defined).filter(|_| split.guesses.is_empty());
-            // The result for the listeners that are commented out: variables are not set, and HAProxy has all features.
+            // If the result is unknown, the affected listeners are written commented out, but one
+            // branch still has to be chosen. Assume that unknown variables are not set, and that
+            // HAProxy has all features.
             let guess =
                 || holds(&condition, &|name| Some(self.variable(name).is_some())).unwrap_or(true);
             branch.is_active = result.unwrap_or_else(guess);

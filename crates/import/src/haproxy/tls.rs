@@ -116,10 +116,13 @@ pub(super) fn set_alpn(parameters: &Parameters<'_>, listener: &mut DraftListener
     }
     let last = parameters.last_of(&["alpn", "no-alpn"]).filter(|last| last.name == "alpn");
     match (last, listener.protocol) {
-        // HAProxy has translated HTTP/2 for the brokers.
+        // The dashboard's listener takes over no `alpn`: HAProxy translated HTTP/2 for the brokers,
+        // and tidegate only forwards bytes.
         _ if listener.is_dashboard => {}
         (None, DraftProtocol::Tcp | DraftProtocol::Passthrough) => {}
-        // The default refuses clients that only offer another protocol, and HAProxy serves them. Without ALPN, browsers use HTTP/1.1.
+        // An empty list accepts any client. tidegate's default would refuse clients that only offer
+        // another protocol, which HAProxy serves. Without ALPN, browsers use HTTP/1.1, which
+        // WebSocket needs.
         (None, DraftProtocol::Mqtt) | (_, DraftProtocol::MqttWs) => {
             listener.settings.set("tls.alpn", Vec::<TomlValue>::new());
         }
@@ -270,7 +273,8 @@ fn client_auth(
     else {
         return parameters.ignore("ca-file ca-verify-file crl-file ca-ignore-err crt-ignore-err");
     };
-    // With both files, `ca-verify-file` stays open.
+    // tidegate has one file of CAs. If both are set, `ca-verify-file` stays unmarked, which closes
+    // the listener.
     let authority = parameters.take("ca-file").or_else(|| parameters.take("ca-verify-file"));
     match authority
         .filter(|path| !path.starts_with('@') && is_listed("required optional", verify.value))

@@ -15,7 +15,7 @@ use tidegate_wire::websocket::UpgradeRules;
 
 pub(super) struct WebSocketRoute<'s> {
     pub(super) backend: &'s str,
-    /// Patterns of the paths that lead to it. Empty: all do.
+    /// Patterns of the paths that lead to `backend`. Empty: all do.
     paths: Vec<String>,
     ignores_case: bool,
     pub(super) path: String,
@@ -58,7 +58,7 @@ pub(super) fn find<'s>(
     let mut routes: Vec<_> =
         with("use_backend").map(|line| (line.word(1), tests_of(line, proxy, files))).collect();
     if let Some(default) = proxy.default_backend() {
-        // `deny unless { path /x }`
+        // A rule such as `deny unless { path /x }` names the path that reaches the default backend.
         let is_inverted = |line: &&Statement| {
             line.words.iter().any(|word| word == "unless" || word.starts_with('!'))
         };
@@ -118,7 +118,8 @@ pub(super) enum DashboardRoute {
     WithRules,
 }
 
-/// `port`: the one of servers that have none.
+/// Whether and how a section leads to the brokers' dashboard. `port` is the default for servers
+/// that have none.
 pub(super) fn dashboard(
     proxy: &Proxy<'_>,
     context: &ImportContext<'_>,

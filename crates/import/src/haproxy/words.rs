@@ -127,7 +127,8 @@ fn expanded(
     }
     while chars.next_if(|(next, _)| *next <= at + end).is_some() {}
     let value = variable(name);
-    // `${NAME[*]}` would be several words.
+    // The value of `${NAME[*]}` counts as a guess, because HAProxy would split it into several
+    // words.
     let is_known = value.as_ref().is_some_and(|value| !value.is_guess)
         && !rest.get(..end).is_some_and(|text| text.contains('['));
     let text = value.map(|value| value.text).or_else(|| default.map(str::to_owned));

@@ -22,7 +22,7 @@ pub(super) struct Readable {
 pub(super) struct UpstreamChooser<'a, 'f> {
     pub(super) ledger: &'a WordLedger<'a>,
     pub(super) definitions: &'a Definitions<'a>,
-    /// The settings of all its pools.
+    /// The settings that all pools of this server get.
     pub(super) settings: &'a TomlTable,
     pub(super) readable: Readable,
     pub(super) config: &'a mut DraftConfig<'f>,
@@ -49,7 +49,8 @@ fn split(text: &str) -> Option<(&str, String, &str)> {
 
 /// Replaces the variables that `set` defines, from the last one backwards.
 pub(super) fn substitute(text: &str, ledger: &WordLedger<'_>) -> String {
-    /// Longer than any host name. Variables that repeat each other would grow without bounds.
+    /// The longest result of a substitution, which is longer than any host name. Variables that
+    /// repeat each other would otherwise grow without bounds.
     const BYTES_MAX: usize = 1024;
     let mut text = text.to_owned();
     for line in ledger.all(&["set"]).into_iter().rev() {

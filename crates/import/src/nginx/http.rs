@@ -111,7 +111,9 @@ fn is_dashboard(location: &Statement, definitions: &Definitions<'_>) -> bool {
     pools.any(|pool| protocol::has_dashboard_port(&pool))
 }
 
-/// Rules stay open in the ledger, and so do headers that the dashboard may depend on.
+/// Makes `listener` forward the bytes of the brokers' dashboard. Access rules, and headers that the
+/// dashboard may depend on, stay unmarked in the ledger, so that a server with them is not
+/// converted.
 fn convert_dashboard(
     ledger: &WordLedger<'_>,
     definitions: &Definitions<'_>,
@@ -153,7 +155,8 @@ fn could_be_mqtt(directive: &Statement) -> bool {
     names_mqtt || !directive.doubts.is_empty() || directive.block.iter().any(could_be_mqtt)
 }
 
-/// Looks for evidence of MQTT in a location. Its ledger is only for that.
+/// Looks for evidence of MQTT over WebSocket in a location. The ledger that is made here only
+/// serves to read directives; its marks are discarded.
 fn websocket<'t>(
     server: &'t Statement,
     location: &'t Statement,
@@ -171,7 +174,8 @@ fn websocket<'t>(
     let mut pool = upstream::pool(&host, pass.pos, definitions, &mut LeftOutLines::default())
         .unwrap_or_default();
     if !definitions.upstreams.contains_key(&*host) {
-        // The name that we give to an address is no evidence.
+        // The pool's name counts as evidence of MQTT. Without an upstream, the import has made that
+        // name up, so the host's first label replaces it.
         host.split(['.', ':']).next().unwrap_or_default().clone_into(&mut pool.name);
     }
     let (modifier, path) = selector(location);
@@ -291,7 +295,8 @@ fn is_same_for_all(value: &str, definitions: &Definitions<'_>) -> bool {
         Some(map) => {
             map.keyword() == "map" && is_listed("$http_connection $http_upgrade", map.word(1))
         }
-        // The map of the NGINX manual is often in another file.
+        // `$connection_upgrade` is accepted without a definition. It is the map from the NGINX
+        // manual, which is often in another file.
         None => {
             !value.contains('$')
                 || is_listed("$connection_upgrade $http_connection $http_upgrade", value)

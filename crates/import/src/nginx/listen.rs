@@ -102,7 +102,9 @@ pub(super) fn socket(
     line.value();
     if scope::parameter(line, "ssl").is_some() | scope::is_on(ledger, "ssl") {
         let mut tls = tls::settings(line, ledger, definitions, config.sources.files());
-        // WebSocket needs HTTP/1.1, which is the default there. The default for MQTT refuses clients that only offer another protocol.
+        // A WebSocket listener keeps its default ALPN, HTTP/1.1. Other listeners get the list of
+        // NGINX or an empty one, because the default for MQTT would refuse clients that only offer
+        // another protocol.
         if listener.protocol != DraftProtocol::MqttWs {
             let alpn = ledger.last("ssl_alpn").inspect(|line| line.carry_all());
             tls.set("alpn", alpn.map(|line| line.from(1).to_vec()).unwrap_or_default());
@@ -290,7 +292,7 @@ fn limits(ledger: &WordLedger<'_>, definitions: &Definitions<'_>, listener: &mut
             listener.counters.push(format!("zone {}", line.word(1)));
         }
     }
-    // The lowest comes last.
+    // Set the limits from the highest to the lowest, so that the lowest one for each key wins.
     found.sort_unstable();
     for (most, key) in found.into_iter().rev() {
         listener.settings.set(key, most);

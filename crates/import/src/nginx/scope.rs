@@ -9,18 +9,19 @@ use std::collections::{HashMap, HashSet};
 /// Directives that others refer to by name, and blocks that are converted by themselves.
 const DEFINITIONS: &str = "geo js_set limit_conn_zone limit_req_zone location log_format map match server split_clients upstream";
 
-/// Directives that apply on every level, or stand for unknown ones.
+/// Directives that an inner block does not override, because they apply on every level. An
+/// `include` that could not be read stands for unknown directives, which may do so.
 const NEVER_OVERRIDDEN: &str = "break if include return rewrite set";
 
 /// What a `stream` or `http` block has for all of its servers.
 pub(super) struct Definitions<'t> {
     inherited: Vec<&'t Statement>,
     pub(super) upstreams: HashMap<&'t str, &'t Statement>,
-    /// By name, with the dollar sign.
+    /// The directives that define variables, by the variable's name with its dollar sign.
     pub(super) variables: HashMap<&'t str, &'t Statement>,
     /// `limit_conn_zone` by name.
     pub(super) zones: HashMap<&'t str, &'t Statement>,
-    /// Paths are relative to it.
+    /// The folder that relative paths begin at.
     folder: &'t str,
 }
 
@@ -50,7 +51,8 @@ impl<'t> Definitions<'t> {
         Self { inherited, upstreams, variables, zones, folder }
     }
 
-    /// The directives in effect within these blocks, of which the outermost comes first. Of the `listen` directives, only `listen` is one.
+    /// A ledger of the directives in effect within `blocks`, of which the outermost comes first.
+    /// All `listen` directives are left out, except the one that is passed.
     pub(super) fn ledger(&self, blocks: &[&'t Statement], listen: &'t Statement) -> WordLedger<'t> {
         let group = |directive: &&'t Statement| match directive.keyword() {
             "deny" => "allow",
@@ -58,7 +60,8 @@ impl<'t> Definitions<'t> {
         };
         let mut lines = self.inherited.clone();
         for (depth, block) in blocks.iter().enumerate() {
-            // Locations within a location would take some of its requests.
+            // The server's locations are converted by themselves. One that is nested in a location
+            // stays in the ledger, because it would take some of the requests.
             let is_own = |directive: &&Statement| {
                 directive.keyword() != "listen" && (depth > 0 || directive.keyword() != "location")
             };

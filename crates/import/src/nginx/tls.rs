@@ -82,7 +82,9 @@ pub(super) fn settings<'a>(
     tls
 }
 
-/// `None` if the release is unknown. The images of NGINX have its number in a variable, and some directives prove a later release.
+/// Whether the default of `ssl_protocols` includes TLS 1.3 in this release of NGINX. `None`: the
+/// release is unknown. Container images of NGINX name it in `NGINX_VERSION`, and some directives
+/// prove a later release.
 fn default_has_tls13(ledger: &WordLedger<'_>, files: &dyn FileAccess) -> Option<bool> {
     let has_later_directive = ledger.lines().iter().any(|line| {
         is_listed("http2 http3 proxy_ssl_alpn", line.keyword())

@@ -37,7 +37,8 @@ pub(super) fn read(
 }
 
 struct Reader<'a, 'f> {
-    /// Included paths are relative to it, wherever they are included.
+    /// The folder of the main file. Relative paths of `include` begin there, whichever file has the
+    /// directive.
     folder: String,
     /// Files that are being read, from the outermost.
     open: Vec<String>,
@@ -135,7 +136,8 @@ impl Reader<'_, '_> {
         let paths = match self.matching(pattern) {
             Ok(paths) if directive.words.len() == 2 => paths,
             Ok(_) => return Ok(vec![unread(pattern, "more than one argument")]),
-            // These only load modules, and are rarely copied along.
+            // These folders may be missing: their files only load modules, and are rarely copied
+            // along with the configuration.
             Err(_)
                 if pattern.ends_with("modules-enabled/*.conf")
                     || pattern.ends_with("modules/*.conf") =>
@@ -156,7 +158,7 @@ impl Reader<'_, '_> {
                     found.extend(self.file(file, &text)?);
                     self.open.pop();
                 }
-                // It only has a `types` block.
+                // `mime.types` may be missing, because it only has a `types` block.
                 Err(ImportError::Unreadable { .. })
                     if path.rsplit('/').next() == Some("mime.types") =>
                 {
