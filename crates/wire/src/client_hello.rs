@@ -216,7 +216,8 @@ impl HelloReader {
     }
 }
 
-/// `rest` follows the first byte: the second of the length, the type of the message, the version.
+/// Decodes a hello in the format of SSL 2.0. `rest` follows its first byte, and has the second byte
+/// of the length, the type of the message and the version.
 fn ssl2_format(rest: &[u8]) -> DecodedHello {
     match rest {
         [_, CLIENT_HELLO, 3, minor @ 0..=3, ..] => DecodedHello::Complete(ClientHello {
@@ -229,7 +230,8 @@ fn ssl2_format(rest: &[u8]) -> DecodedHello {
     }
 }
 
-/// An incomplete record header, as long as it can still become a valid one.
+/// The result for an incomplete record header: `Incomplete` as long as it can still become that of
+/// a handshake record.
 fn no_header(start: &[u8]) -> DecodedHello {
     match start {
         [] | [HANDSHAKE] | [HANDSHAKE, 3, ..] => DecodedHello::Incomplete {

@@ -39,7 +39,9 @@ pub(super) fn decode(bytes: &[u8]) -> DecodedQuery {
     }
 }
 
-/// The library refuses options that other servers accept, such as a Client Subnet of family 0. This server uses no option.
+/// Decodes a query, and tries again without its EDNS options if that fails. The library refuses
+/// options that other servers accept, such as a Client Subnet of family 0, and this server uses
+/// none.
 fn decode_message(bytes: &[u8]) -> Option<Message> {
     Message::from_vec(bytes).ok().or_else(|| Message::from_vec(&without_options(bytes)?).ok())
 }
@@ -50,7 +52,8 @@ fn without_options(bytes: &[u8]) -> Option<Vec<u8>> {
     Header::read(&mut decoder).ok()?;
     Query::read(&mut decoder).ok()?;
     let (question, record) = bytes.split_at_checked(decoder.index())?;
-    // The root as its name, its type, the size of replies, and the flags.
+    // The first nine bytes of an OPT record: its name (the root), its type (41), the size of
+    // replies, and the flags.
     let (fields, rest) = record.split_first_chunk::<9>()?;
     let (length, options) = rest.split_first_chunk::<2>()?;
     let is_whole = usize::from(u16::from_be_bytes(*length)) == options.len();

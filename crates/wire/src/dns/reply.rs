@@ -98,7 +98,7 @@ pub fn reply(
     } else if let Some(bytes) = encode_within(&mut reply, bytes_max.into()) {
         return DnsReply { bytes: Some(bytes), outcome };
     }
-    // Without records: some resolvers would use a part of them.
+    // A truncated reply carries no records, because some resolvers would use an incomplete set.
     (reply.answers, reply.authorities) = (Vec::new(), Vec::new());
     reply.metadata.truncation = true;
     DnsReply { bytes: reply.to_vec().ok(), outcome }

@@ -5,11 +5,12 @@ use hickory_proto::op::{Message, MessageType, Query};
 use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::{Name, RData, RecordType};
 
-/// Below the apex. The same in every release.
+/// The label of the state record, directly below the zone's apex. Members of different releases
+/// query each other for it, so it must not change.
 const LABEL: &str = "_tidegate";
 
 fn state_name(apex: &Name) -> Name {
-    // A zone may be too long for another label.
+    // If the zone's name is too long for another label, the record is at the apex.
     apex.prepend_label(LABEL).unwrap_or_else(|_| apex.clone())
 }
 

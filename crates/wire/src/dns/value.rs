@@ -46,7 +46,8 @@ fn authorization(strings: &[Vec<u8>]) -> Option<RData> {
     let [flags, tag, value] = strings else {
         return None;
     };
-    // Only the library's reader makes a record with any tag.
+    // Only the library's text parser can make a CAA record with an arbitrary tag. So parse one with
+    // a placeholder, and then replace the value.
     let text = format!("{} {} value", str::from_utf8(flags).ok()?, str::from_utf8(tag).ok()?);
     let mut data = RData::try_from_str(RecordType::CAA, &text).ok()?;
     if let RData::CAA(record) = &mut data {

@@ -5,7 +5,8 @@ use hickory_proto::rr::rdata::{A, AAAA, HINFO, NS, SOA};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use std::net::IpAddr;
 
-/// Name servers seldom change, and resolvers that forget them have to ask the parent zone again.
+/// The TTL of the NS records. It is long because name servers seldom change, and resolvers that
+/// forget them have to ask the parent zone again.
 const NS_TTL_S: u32 = 3600;
 
 /// Refresh, retry and expiry of the SOA. There are no secondary servers to use them; these are the values that zone checkers expect.
@@ -47,7 +48,7 @@ pub enum ZoneRecordError {
     /// The value does not fit the type.
     #[error("has a wrong value: {0}")]
     Value(String),
-    /// RFC 1034 §3.6.2.
+    /// A CNAME shares its name with another record, which RFC 1034 §3.6.2 forbids.
     #[error("is a CNAME beside other records of its name")]
     Alias,
 }
@@ -73,7 +74,8 @@ impl ZoneRecord {
         let name = match name {
             "@" => Some(apex.clone()),
             _ if name.ends_with('.') => absolute_name(name),
-            // A name that ends in the zone only lacks its dot.
+            // A name that ends with the zone's name is taken as absolute, although it lacks the
+            // final dot. Any other is relative to the apex.
             _ => absolute_name(name)
                 .filter(|name| apex.zone_of(name))
                 .or_else(|| absolute_name(&format!("{name}.{}", apex.to_ascii()))),

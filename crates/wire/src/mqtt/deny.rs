@@ -82,7 +82,9 @@ impl DenyRules {
     }
 }
 
-/// If authentication takes several steps, tidegate no longer decodes packets when the CONNACK arrives, and cannot add the property.
+/// Whether tidegate can send this client a Server Keep Alive, a property of the CONNACK in 5.0. If
+/// authentication takes several steps, tidegate no longer decodes packets when the CONNACK arrives,
+/// and cannot add the property.
 fn can_receive_keep_alive(connect: &Connect<'_>) -> bool {
     let mut properties = connect.properties.iter();
     connect.version == Version::V5

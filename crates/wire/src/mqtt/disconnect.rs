@@ -23,7 +23,8 @@ pub enum EarlyPacket {
 }
 
 impl EarlyPacket {
-    /// Only complete packets count.
+    /// The first PUBLISH, or DISCONNECT that cancels the will, among the complete packets in
+    /// `bytes`.
     pub fn find(mut bytes: &[u8]) -> Option<Self> {
         loop {
             let header = FixedHeader::decode(bytes).ok().and_then(Decoded::value)?;

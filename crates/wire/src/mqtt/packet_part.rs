@@ -10,12 +10,13 @@ const SHARING_PREFIXES: [&[u8]; 4] = [b"$share/", b"$queue/", b"$q/", b"$exclusi
 /// A read that only looks like a SUBSCRIBE may be the middle of a long transfer, so only this much of it is searched.
 const GUESSED_BYTES_MAX: usize = 512;
 
-/// What a SUBSCRIBE asks for. The later variant matters more.
+/// What a SUBSCRIBE asks for. The variants are ordered, so that the maximum over several packets is
+/// `MayBeShared` if any of them is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subscription {
-    /// Messages that each subscriber gets.
+    /// Ordinary subscriptions, whose messages each subscriber gets.
     Own,
-    /// Perhaps those of a share group.
+    /// Possibly a shared subscription, whose messages go to one subscriber of a group.
     MayBeShared,
 }
 
@@ -44,8 +45,9 @@ impl<'a> PacketPart<'a> {
         })
     }
 
-    /// Whether a SUBSCRIBE may be for a share group. It misses none in this part. It errs the other way if a prefix stands in the
-    /// middle of a filter, or if a read ends inside something that begins like one.
+    /// Whether a SUBSCRIBE may be for a share group. No prefix of a shared filter in this part is
+    /// missed. The answer is wrongly `true` if such a prefix stands in the middle of a filter, or
+    /// if a read ends inside something that begins like one.
     fn may_join_share_group(&self) -> bool {
         let begins_prefix = |rest: &[u8]| {
             let is_begun = |prefix: &[u8]| !self.is_last && prefix.starts_with(rest);

@@ -22,7 +22,8 @@ impl Pattern {
 
     /// Whether every text that `other` matches also matches this pattern. May return a false negative with several wildcards.
     pub fn covers(&self, other: &Self) -> bool {
-        // Read as a text, a `*` of the other one is any number of bytes, which only our own `*` allows.
+        // Match `other` as if it were a text. Its `*` stands for any number of bytes, so only a `*`
+        // of this pattern may match it, and no `?`.
         self.matches_by(other.0.as_bytes(), |wanted, byte| {
             byte != b'*' && (wanted == b'?' || wanted == byte)
         })

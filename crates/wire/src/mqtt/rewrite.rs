@@ -242,7 +242,9 @@ impl Template {
         self.0.iter().any(|part| matches!(part, TemplatePart::Text(_)))
     }
 
-    /// The text that ends the field at index `at`. `None`: none is needed, because the client chooses no other field, or this one.
+    /// The text that separates the trusted field at index `at` from the fields that the client
+    /// chooses. `None`: none is needed, because the client chooses this field itself, or none at
+    /// all.
     fn separator(&self, at: usize) -> Option<Separator<'_>> {
         let is_client_controlled = |part: &TemplatePart| matches!(part, TemplatePart::Field(field) if field.is_client_controlled());
         let (before, from) = self.0.split_at_checked(at)?;

@@ -16,7 +16,8 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct ServerConfigs {
     by_group: Vec<(NamedGroup, ConfigPair)>,
-    /// For clients without a common group, whose error rustls finds.
+    /// The configuration for clients that offer none of the groups, so that rustls reports the
+    /// error.
     all_groups: ConfigPair,
     has_tls13: bool,
 }
@@ -92,10 +93,14 @@ impl ServerConfigs {
     }
 }
 
-/// With TLS 1.3, the client's first group for which it has sent a key share, or else its first. Only protection from quantum computers is
-/// worth a second round trip, if the client prefers it. `None`: none of its groups `is_allowed`.
+/// Chooses the group of the key exchange. `None`: none of the client's groups `is_allowed`.
 ///
-/// With TLS 1.2 no choice costs a round trip, so the cheapest group is used. Mbed TLS 2 lists P-521 first, which takes a device twice as long.
+/// With TLS 1.3, it is the client's first group for which it has sent a key share, or else its
+/// first. Only the post-quantum group is worth a second round trip, so it is chosen without a share
+/// if the client lists it first.
+///
+/// With TLS 1.2 no choice costs a round trip, so the cheapest group is used. Mbed TLS 2 lists P-521
+/// first, which takes a device twice as long.
 pub fn choose_group(
     hello: &ClientHello,
     is_tls13: bool,

@@ -19,7 +19,8 @@ pub(super) fn only_renewed(tickets: Arc<dyn ProducesTickets>) -> Arc<dyn Produce
     Arc::new(WithheldTickets { tickets, bytes_max: usize::MAX, are_taken: false.into() })
 }
 
-/// Issues no larger ticket. A ticket contains the client's certificates, and Mbed TLS cannot join it from two records.
+/// Wraps `tickets` so that none above `bytes_max` is issued. A ticket contains the client's
+/// certificates, so it may exceed a record, and Mbed TLS cannot join it from two.
 pub(super) fn at_most(
     bytes_max: usize,
     tickets: Arc<dyn ProducesTickets>,

@@ -198,7 +198,8 @@ impl Frames {
             }
         }
         match (info.mask, &self.masks) {
-            // Paho for Python answers our pings so, against RFC 6455 §5.1. A mask would protect nothing.
+            // Accept an empty pong without a mask, although RFC 6455 §5.1 forbids it. Paho for
+            // Python answers pings that way, and there is no payload that a mask would protect.
             (None, None) if matches!(info.opcode, Opcode::Pong) && length == 0 => {}
             (None, None) => return Err(FrameViolation::Unmasked),
             (Some(_), Some(_)) => return Err(FrameViolation::Masked),

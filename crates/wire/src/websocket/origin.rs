@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// In front of a domain, it matches one or more labels.
+/// The wildcard of an allowed origin. In front of a domain, it matches one or more labels.
 const ANY: &str = "*.";
 
 /// Returns the form in which origins are compared: lower case, without the default port of the scheme and without a trailing slash. `ws`

@@ -7,12 +7,13 @@ use base64::{Engine as _, alphabet};
 use httparse::{Header, Request, Status};
 use sha1::{Digest as _, Sha1};
 
-/// Far more than browsers and load balancers send.
+/// The most headers in a request: far more than browsers and load balancers send.
 const HEADERS_MAX: usize = 64;
 
 const MQTT: &str = "mqtt";
 
-/// Other names in use: that of MQTT.js for 3.1, and those that EMQX also accepts.
+/// Names of the subprotocol that are accepted besides `mqtt`: that of MQTT.js for 3.1, and those
+/// that EMQX also accepts.
 const PROTOCOLS: [&str; 5] = ["mqttv3.1", "mqttv3.1.1", "mqtt-v3", "mqtt-v3.1.1", "mqtt-v5"];
 
 /// The operator's rules for requests.
@@ -220,7 +221,8 @@ impl UpgradeRules {
         (self.path != Self::ANY_PATH).then_some(self.path.as_str())
     }
 
-    /// A trailing slash is ignored, as in EMQX, unless it is the only difference between the two paths.
+    /// Whether `path` is that of the health check or of the WebSocket. A trailing slash is ignored,
+    /// as in EMQX, unless it is the only difference between those two.
     fn path_kind(&self, path: &str) -> Option<PathKind> {
         let health = self.health_path.as_deref();
         let paths = [(health, PathKind::Health), (self.fixed_path(), PathKind::WebSocket)];

@@ -84,7 +84,7 @@ pub enum InspectionAction {
 
 struct ReadCursor<'b> {
     rest: &'b [u8],
-    /// Where its last packet begins; 0 if that was in an earlier read.
+    /// The offset in this read at which its last packet begins; 0 if that was in an earlier read.
     begin: usize,
     publishes: usize,
 }

@@ -59,7 +59,8 @@ impl PacketRates {
     }
 }
 
-/// Billionths of a unit.
+/// What a client has sent and its rate has not yet paid for, in billionths of a packet or of a
+/// byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Debt(u64);
 
@@ -74,8 +75,9 @@ impl Debt {
         let free = per_second.saturating_mul(BILLION);
         let paid = elapsed.saturating_mul(per_second);
         let units = u64::try_from(units).unwrap_or(u64::MAX);
-        // After a wait, the debt is normally not above this. It is after a dry run, or if the limit was higher before. The cap prevents a
-        // wait of minutes after such a configuration change.
+        // Cap the old debt at one second's worth. After a wait it is normally no higher, but it can
+        // be after a dry run or under a limit that was higher before. Without the cap, such a
+        // change of the configuration would pause the client for minutes.
         let left = self.0.saturating_sub(paid).min(free);
         self.0 = left.saturating_add(units.saturating_mul(BILLION));
         match self.0.checked_sub(free) {
