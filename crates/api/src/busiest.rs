@@ -54,7 +54,8 @@ pub fn busiest(all: impl IntoIterator<Item = BusiestView>, limit: usize) -> Vec<
         one.instances.sort();
         one.instances.dedup();
     }
-    // Keeps the first of each order, because the clients that are refused most or send most may connect less often than others.
+    // Keep the top `limit` by each of the three measures, because the clients that are refused most
+    // or send most may connect less often than others.
     let orders: [fn(&BusiestView) -> u64; 3] =
         [|one| one.bytes, |one| one.refused, |one| one.connects];
     let mut best_ranks = vec![usize::MAX; all.len()];

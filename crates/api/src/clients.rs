@@ -260,7 +260,8 @@ pub fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> 
     let mut members = Vec::new();
     let mut has_more = own["cursor"].is_string() || own["is_cut"] == true;
     for other in others {
-        // A member that has sent as many clients as requested would send no more if it were queried directly.
+        // A member's reply only counts as cut if it has fewer clients than requested. Otherwise
+        // querying that member directly would return no more.
         let (reply, status) = other
             .read_listed(|reply: &ClientsReply| reply.is_cut && reply.clients.len() < query.limit);
         members.push(status);

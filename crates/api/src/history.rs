@@ -151,7 +151,8 @@ pub fn merge(mut own: HistoryView, others: Vec<MemberResponse>) -> Value {
     for other in others {
         let (reply, status) = other.read_listed(|reply: &HistoryReply| reply.is_cut);
         members.push(status);
-        // The successor of an old process has its past, and counts its remaining clients.
+        // Skip the old process of an upgrade, or it would count twice: its successor has inherited
+        // its history, and counts its remaining clients.
         if let Some(HistoryReply { view, .. }) = reply.filter(|_| !is_old_process(&other.member)) {
             own.add(view, &mut median_of);
         }
@@ -251,12 +252,13 @@ impl EndpointHistory {
         }
     }
 
-    /// Members count the connections of the whole tier, and their own attempts.
+    /// Adds another member's history of this broker. Each member reports the connections of the
+    /// whole tier, so the larger value counts. Attempts are each member's own, and are summed.
     fn add(&mut self, other: &Self, median_of: &mut Series<f64>) {
         let medians = self.connack_median_ms.iter_mut().zip(&other.connack_median_ms);
         let rates = median_of.iter_mut().zip(&other.connects_per_s);
         for ((own, other), (own_rate, other_rate)) in medians.zip(rates) {
-            // Uses the median of the member with the most clients.
+            // Medians cannot be added, so use that of the member with the most connects.
             if own.is_none() || (other_rate > own_rate && other.is_some()) {
                 (*own, *own_rate) = (*other, *other_rate);
             }

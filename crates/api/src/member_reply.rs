@@ -7,7 +7,7 @@ use super::views::ReloadView;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// To `Status`.
+/// The reply to `MemberRequest::Status`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StatusReply {
@@ -17,8 +17,9 @@ pub struct StatusReply {
     pub reloads: bool,
 }
 
-/// To `LoadFiles`: the changed files that are not in force, in words for operators. The fields are
-/// required, because an earlier release sends a [`StatusReply`] instead.
+/// The reply to `MemberRequest::LoadFiles`: the changed files that are not in force, in words for
+/// operators. The fields are required, so that the [`StatusReply`] that an earlier release sends
+/// instead is not taken for an empty list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilesReply {
     /// Files that are still being written or read.
@@ -27,7 +28,7 @@ pub struct FilesReply {
     pub unusable: Vec<String>,
 }
 
-/// To the requests that close connections, or count them.
+/// The reply to the requests that close connections, or count them.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CountReply {
@@ -35,7 +36,7 @@ pub struct CountReply {
     pub connections: u64,
 }
 
-/// To `CountBanned`. It is also a valid [`CountReply`].
+/// The reply to `MemberRequest::CountBanned`. It is also a valid [`CountReply`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BanCountReply {
@@ -45,7 +46,8 @@ pub struct BanCountReply {
     pub exempt_on: Vec<String>,
 }
 
-/// To `Clients`: the part of [`super::clients::ClientsView`] that is merged. Earlier releases send neither `refused` nor `busiest`.
+/// The reply to `MemberRequest::Clients`: the part of [`super::clients::ClientsView`] that is
+/// merged. Earlier releases send neither `refused` nor `busiest`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct ClientsReply {
@@ -57,7 +59,7 @@ pub struct ClientsReply {
     pub(crate) is_cut: bool,
 }
 
-/// To `Events`.
+/// The reply to `MemberRequest::Events`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct EventsReply {
     pub(crate) events: Vec<Value>,
@@ -65,19 +67,20 @@ pub(crate) struct EventsReply {
     pub(crate) is_cut: bool,
 }
 
-/// To `Problems`.
+/// The reply to `MemberRequest::Problems`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct ProblemsReply {
-    /// For a release that reads no facts.
+    /// The member's own diagnosis, for an earlier release that cannot read `facts`.
     pub(crate) problems: Vec<Value>,
-    /// Null from an earlier release, and if they were too long.
+    /// The facts from which the asking member derives the problems of the tier. Null from an
+    /// earlier release, and if they were too long for the reply.
     #[serde(default)]
     pub(crate) facts: Value,
     #[serde(default)]
     pub(crate) is_cut: bool,
 }
 
-/// To `Reload`.
+/// The reply to `MemberRequest::Reload`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum ReloadReply {

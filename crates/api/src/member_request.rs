@@ -58,7 +58,7 @@ pub enum MemberRequest {
     Level {
         /// The pool's name.
         pool: String,
-        /// How.
+        /// The rate, and which connections are closed.
         query: LevelQuery,
     },
     /// Level the clients over the instances.

@@ -64,7 +64,7 @@ impl From<Problem> for ProblemView {
 }
 
 impl ProblemView {
-    /// `None`: it has a level or a section of a later release.
+    /// The problem that this view states. `None`: it has a level or a section of a later release.
     fn stated(self) -> Option<Problem> {
         let problem =
             Problem::new(ProblemCause::Other, self.level.known()?, self.text, &self.advice);

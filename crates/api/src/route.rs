@@ -91,7 +91,9 @@ impl RouteAccess {
     }
 }
 
-/// The path, where a segment in capitals matches any segment, its query for messages, and the route, which takes that segment.
+/// A row of the table of routes: the access, the path (a segment in capitals matches any segment),
+/// the valid query for error messages, and a function that makes the route from the matched
+/// segment.
 type RouteEntry = (RouteAccess, &'static str, &'static str, for<'p> fn(Cow<'p, str>) -> Route<'p>);
 
 const ROUTES: [RouteEntry; 32] = [
