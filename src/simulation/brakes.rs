@@ -29,7 +29,7 @@ const SPAN: Ms = 100_000;
 enum Job {
     /// `level --rules`, to another pool.
     Migration,
-    /// The same, and the former rules are restored after this time.
+    /// `level --rules` to another pool, but the former rules are restored after this time.
     MigrationCalledOff(Ms),
     /// `level`, from the first broker to the second.
     Rebalancing,
