@@ -212,7 +212,7 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
     let crl = table.key(
         "crl",
         one_or_more(path(parse::readable_crl)).or_empty("\"clients.crl\""),
-        "PEM file, or an array of them, with revocation lists for client certificates (docs/certificates.md). Default: none.",
+        "PEM file, or an array of them, with revocation lists for client certificates (docs/access-control.md). Default: none.",
     );
     let crl_expired = table.key(
         "crl_expired",
