@@ -19,6 +19,11 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+/// How much longer than twice the query without EDNS the next one with EDNS may take. A server that
+/// drops EDNS has already cost 4 s by default, and a new process that finds no broker within 5 s
+/// may not take over.
+const COMPARISON_SLACK: Duration = Duration::from_millis(400);
+
 /// How many servers a message names; the others are counted.
 const NAMED_MAX: usize = 3;
 
@@ -153,6 +158,7 @@ impl NameServer {
         if !again {
             return first;
         }
+        let began = Instant::now();
         let second = self.without_edns.lookup(name.clone(), kind).await;
         if classify(&second) != EdnsOutcome::Answered {
             // That says nothing about EDNS, and the error of the query with it is more useful.
@@ -160,7 +166,15 @@ impl NameServer {
         }
         let with_edns = match classify(&first) {
             // The server may have become ready only after the first query.
-            EdnsOutcome::Failed => self.with_edns.lookup(name.clone(), kind).await,
+            EdnsOutcome::Failed => {
+                let third = self.with_edns.lookup(name.clone(), kind);
+                if matches!(first, Err(NetError::Timeout)) {
+                    let limit = 2 * began.elapsed() + COMPARISON_SLACK;
+                    tokio::time::timeout(limit, third).await.unwrap_or(first)
+                } else {
+                    third.await
+                }
+            }
             _ => first,
         };
         self.memory.lock().record_comparison(classify(&with_edns), Instant::now().into_std());

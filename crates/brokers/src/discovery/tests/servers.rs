@@ -48,6 +48,18 @@ async fn a_server_that_fails_only_while_it_starts_is_still_queried_with_edns() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
+async fn a_server_that_drops_edns_costs_the_timeout_of_only_one_query() {
+    let server = server().await;
+    server.set_edns(Edns::Silent);
+    server.set_a(NAME, vec![ONE], 0);
+    let timeout = Duration::from_secs(2);
+    let dns = Resolver::new(&DnsSettings { timeout, ..settings(vec![server.addr()]) });
+    let found = tokio::time::timeout(Duration::from_secs(5), dns.lookup_addrs(NAME, 1)).await;
+    assert_eq!(found.expect("before an upgrade gives up").unwrap(), addrs(&["10.0.0.1:1"]));
+}
+
+#[tokio::test]
 async fn a_server_without_edns_among_others_hides_no_answer() {
     let (old, broken) = (server().await, server().await);
     old.set_edns(Edns::FormErr);
