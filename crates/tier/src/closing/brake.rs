@@ -207,6 +207,10 @@ impl MoveBrake {
         if self.under_way >= self.under_way_max {
             self.patience = self.patience.saturating_sub(step);
         }
+        // A client whose login was still under way counted as failed, and has not failed after all.
+        if self.first_clients > FIRST_CLIENTS && self.unserved() == 0 {
+            self.patience = Duration::ZERO;
+        }
         if self.patience.is_zero() && self.under_way_max != usize::MAX {
             self.end_wait();
         }

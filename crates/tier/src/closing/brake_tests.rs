@@ -200,6 +200,12 @@ fn a_sleeping_client_among_denied_ones_does_not_open_the_brake() {
 }
 
 #[test]
+fn a_slow_login_at_the_end_of_the_wait_delays_the_job_only_until_it_has_passed() {
+    let fate = |client| if client == 0 { Fate::Late(295, 310) } else { Fate::Away };
+    assert!(Run::new().until(35, fate) > 1000);
+}
+
+#[test]
 fn a_client_that_gets_in_ends_the_wait_as_if_none_had_failed() {
     let fate = |client| match client {
         0 => Fate::Out(10),
