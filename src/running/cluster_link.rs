@@ -24,6 +24,7 @@ use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::orders::Orders;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::members::own_record::PoolReport;
+use tidegate_tier::members::peer::SourceUsage;
 use tidegate_tier::members::view::ClusterView;
 
 /// The parts of an instance that exchange their state with the other members.
@@ -94,7 +95,7 @@ impl ClusterLink {
             own,
             seed_resolver(Arc::clone(resolver)),
             PoolSide {
-                facts: fact_source(self.clone()),
+                facts: fact_source(self.clone(), name.to_owned()),
                 counts: Arc::new(move |view| link.apply_view(view)),
                 urgent: Arc::new(move |inquiry| serving.serve(inquiry)),
                 published: published_addresses(pools.clone()),
@@ -169,8 +170,8 @@ fn published_addresses(pools: PoolSet) -> PublishedAddresses {
     Arc::new(move || pools.name().own().map(|report| report.addresses).unwrap_or_default())
 }
 
-fn fact_source(link: ClusterLink) -> FactSource {
-    let ClusterLink { pools, listeners, abuse_tracker, wills, .. } = link;
+fn fact_source(link: ClusterLink, name: String) -> FactSource {
+    let ClusterLink { pools, listeners, abuse_tracker, wills, member_name, .. } = link;
     let report = |running: &RunningPool| PoolReport {
         pool: running.pool.name().to_owned(),
         fingerprint: running.fingerprint,
@@ -187,7 +188,12 @@ fn fact_source(link: ClusterLink) -> FactSource {
         let mut reports: Vec<_> = pools.load().counted().map(report).collect();
         let bans = abuse_tracker.is_on();
         let (logins, keys) = wills.filters();
+        let is_acting = *member_name.lock() == name;
         for report in &mut reports {
+            // Members of 0.5.0 would add the sources of both memberships, and refuse their clients.
+            if !is_acting {
+                report.facts.source_usage = SourceUsage::default();
+            }
             // An earlier release looks for a client's will only in the pools that it has.
             report.facts.wills = logins;
             // Only automatic bans need this.

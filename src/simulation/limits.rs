@@ -253,3 +253,26 @@ fn an_upgrade_lets_nobody_into_a_pool_at_max_connections() {
         });
     }
 }
+
+/// With a double count, the main broker would seem full, and a client would stay on the backup.
+#[test]
+fn an_upgrade_sends_nobody_past_a_broker_that_has_room() {
+    for seed in 0..6 {
+        let pool_settings = "max_connections = 150".to_owned();
+        let setup = Setup { pool_settings, backups: 1, delay: 1..=3, ..Setup::new(seed, 2, 2) };
+        setup.run(async move |world| {
+            let device = |id| Device { has_tls: id % 4 == 0, ..Device::plain(id) };
+            world.populate((0..80).map(|id| (device(id), Some(0))), 1).await;
+            sleep_ms(1000).await;
+            let arrive = async {
+                for id in 80..110 {
+                    world.arrive(device(id), Some(1));
+                    sleep_ms(1).await;
+                }
+            };
+            tokio::join!(biased; world.upgrade(0), arrive);
+            sleep_ms(2000).await;
+            assert_eq!(world.brokers.lock().connections(0), 110, "seed {seed}");
+        });
+    }
+}

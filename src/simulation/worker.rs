@@ -173,10 +173,11 @@ impl Worker {
                 !has_tls && relayed.broker.is_open() && relayed.connection.may_move()
             };
             if let Some(Relayed { broker, slot, connection, client }) = self.take(key, may_move) {
+                let is_full = slot.is_endpoint_full();
                 let former = slot;
                 let slot = new.pool().adopt(former.endpoint(), former.why(), former.pick_context());
                 let slot = slot.unwrap();
-                overlap.release_later(former);
+                overlap.release_later(is_full.then_some(former));
                 let connection = new.listener.adopt(&connection);
                 broker.change(|link| (link.process, link.key) = (new.process, connection.key()));
                 new.keep(Relayed { broker, slot, connection, client });

@@ -199,13 +199,15 @@ impl NewProcess {
         });
         let (state, sockets) =
             (HandoverMessage::Connections(state.collect()), sockets.collect::<Vec<_>>());
+        // Read first, because the new process's record may count these connections again later.
+        let is_full: Vec<_> = migrated.iter().map(|one| one.slot.is_endpoint_full()).collect();
         let (new_process, refused) = self.transfer(&state, &sockets);
         let mut sent = SentConnections::default();
         for (index, migrated) in migrated.into_iter().enumerate() {
             if refused.as_ref().is_none_or(|refused| refused.contains(&index)) {
                 sent.refused.push(migrated);
-            } else {
-                sent.taken.push(migrated.into_counts());
+            } else if is_full[index] {
+                sent.taken_at_limit.push(migrated.into_counts());
             }
         }
         (new_process, sent)
@@ -282,8 +284,8 @@ impl NewProcess {
 /// What has become of a batch of connections.
 #[derive(Debug, Default)]
 pub(crate) struct SentConnections {
-    /// The connections that the new process serves now. Their sockets are closed here.
-    pub(crate) taken: Vec<MovedConnection>,
+    /// The connections to full brokers that the new process serves now. Their sockets are closed here.
+    pub(crate) taken_at_limit: Vec<MovedConnection>,
     pub(crate) refused: Vec<MigratedConnection>,
 }
 

@@ -28,6 +28,7 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// Keeps moved connections in this process's counts until the members have the new process's. Each
 /// process paces its own records, so a member could otherwise see the loss first, and fill the gap.
+/// This is only for full brokers: elsewhere no client waits, and a double count could fill one.
 #[derive(Debug)]
 pub(crate) struct CountOverlap {
     span: Duration,
@@ -153,16 +154,17 @@ impl MigrationSender {
     }
 
     async fn send_connections(&mut self, migrated: Vec<MigratedConnection>) {
-        let Some(new_process) = self.new_process.take_if(|_| !migrated.is_empty()) else {
+        let count = migrated.len();
+        let Some(new_process) = self.new_process.take_if(|_| count > 0) else {
             return;
         };
         let sending = tokio::task::spawn_blocking(move || new_process.send_connections(migrated));
         // The task cannot panic.
-        let Ok((new_process, SentConnections { taken, refused })) = sending.await else {
+        let Ok((new_process, SentConnections { taken_at_limit, refused })) = sending.await else {
             return;
         };
-        self.moved += taken.len();
-        self.overlap.release_later(taken);
+        self.moved += count - refused.len();
+        self.overlap.release_later(taken_at_limit);
         for migrated in refused {
             self.adopter.adopt(migrated);
         }

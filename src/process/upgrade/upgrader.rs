@@ -304,19 +304,29 @@ impl Upgrader {
         }
     }
 
-    /// Joins the cluster a second time, as a member that leaves. Call it before the new process
+    /// Joins the cluster a second time, under another name. Call it before the new process
     /// gets the instance's name.
     pub(crate) async fn join_as_old_process(&self, tasks: Tasks) -> Option<OldMember> {
         let config = Arc::clone(&self.active_config.borrow());
         let new_process = self.cluster.as_ref()?.addr();
-        OldMember::join(&self.link, &config.config, new_process, self.members(None), tasks).await
+        let (name, settings) = (&config.config.instance.name, config.config.cluster.clone()?);
+        let members = self.members(None);
+        let joined = OldMember::join(&self.link, name, settings, new_process, members, tasks).await;
+        if let Err(error) = &joined {
+            tracing::warn!(%error, "cannot report the remaining connections to the other instances");
+        }
+        joined.ok()
     }
 
     /// Switches to the second membership. Call it before the first one ends, whose last view is
     /// empty and would let waiting clients into a full pool.
     pub(crate) fn act_as_old_process(&self, old_member: Option<&OldMember>) {
         match old_member {
-            Some(OldMember { cluster, tasks }) => self.link.switch_to(cluster, tasks),
+            Some(OldMember { cluster, tasks }) => {
+                self.link.switch_to(cluster, tasks);
+                // This fails if the cluster's queue is full, and does no harm.
+                cluster.announce_leaving().ok();
+            }
             None => self.link.wills.membership.resume(),
         }
     }

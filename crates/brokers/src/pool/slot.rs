@@ -65,6 +65,11 @@ impl Slot {
         self.pool.picker.lock().endpoint(self.key)
     }
 
+    /// Whether the endpoint has reached `max_connections` over the tier.
+    pub fn is_endpoint_full(&self) -> bool {
+        self.pool.picker.lock().is_full(self.key)
+    }
+
     /// Why this endpoint was picked.
     pub const fn why(&self) -> PickReason {
         self.why

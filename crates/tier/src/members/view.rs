@@ -26,8 +26,9 @@ pub fn old_process_prefix(instance: &str) -> String {
 
 /// Whether this is the name of a process that was taken over.
 pub fn is_old_process(name: &str) -> bool {
-    let number = name.rsplit_once(OLD_PROCESS_INFIX).map(|(_, number)| number);
-    number.is_some_and(|number| number.len() == 4 && u16::from_str_radix(number, 16).is_ok())
+    name.split_at_checked(name.len().saturating_sub(4)).is_some_and(|(prefix, number)| {
+        prefix.ends_with(OLD_PROCESS_INFIX) && u16::from_str_radix(number, 16).is_ok()
+    })
 }
 
 /// Whether and how a member counts.
@@ -229,6 +230,26 @@ impl ClusterView {
     /// Whether no other member counts.
     pub fn is_alone(&self) -> bool {
         self.alone_since.is_some()
+    }
+
+    /// Leaves out the records of an old process while its former name still counts the same
+    /// connections. It joins under its second name before the new process starts to use the first,
+    /// and leaves from the moment when that one serves. A double count would refuse clients at
+    /// their source's limit, or send them to a backup.
+    pub(crate) fn count_old_processes_once(&mut self) {
+        for index in 0..self.members.len() {
+            let old = &self.members[index];
+            let is_former_name = |member: &Member| {
+                member.generation < old.generation
+                    && old.id.starts_with(&old_process_prefix(&member.id))
+            };
+            if old.is_old_process()
+                && old.state != MemberState::Leaving
+                && self.counting().any(is_former_name)
+            {
+                self.members[index].pools = Arc::default();
+            }
+        }
     }
 
     /// Whether there were others and all of them have sent their goodbye.

@@ -498,6 +498,12 @@ impl Picker {
         self.table.row(key).id
     }
 
+    /// Whether the endpoint of a live connection has reached `max_connections` over the tier.
+    pub fn is_full(&self, key: SlotKey) -> bool {
+        let row = self.table.row(key);
+        row.total_reported() >= row.max_connections
+    }
+
     /// Counts an ejection for [`EndpointTraffic::ejections_total`].
     pub fn count_ejection(&mut self, id: EndpointId) {
         if let Some(key) = self.table.key_of(id) {

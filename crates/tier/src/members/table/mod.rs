@@ -575,7 +575,7 @@ impl MemberTable {
     /// The view to publish.
     pub fn view(&self, own_generation: u64) -> ClusterView {
         let members = self.members.iter().map(|(id, entry)| entry.view(Arc::clone(id))).collect();
-        ClusterView {
+        let mut view = ClusterView {
             own_id: Arc::clone(&self.own_id),
             own_generation,
             members,
@@ -585,7 +585,9 @@ impl MemberTable {
             duplicate: None,
             differing: Arc::default(),
             incompatible: Arc::default(),
-        }
+        };
+        view.count_old_processes_once();
+        view
     }
 
     fn update_alone_since(&mut self, now: Instant) {

@@ -66,6 +66,24 @@ fn state(table: &MemberTable, id: &str) -> MemberState {
 }
 
 #[test]
+fn the_connections_of_an_upgraded_instance_count_exactly_once_at_each_step() {
+    let (mut table, now) = table();
+    let leaving = |update| MemberUpdate { phase: MemberPhase::Leaving, ..update };
+    for (message, expected) in [
+        (update("a", 1, 10, 7), 7),
+        (update("a.old-00ff", 2, 10, 7), 7),
+        (update("a", 3, 10, 0), 7),
+        (leaving(update("a.old-00ff", 2, 11, 7)), 7),
+        // An old process of 0.5.0 joins after the new one.
+        (update("b", 1, 10, 0), 7),
+        (leaving(update("b.old-00ff", 2, 10, 5)), 12),
+    ] {
+        table.apply(message.clone(), Itself, now, 0);
+        assert_eq!(total(&table), expected, "{message:?}");
+    }
+}
+
+#[test]
 fn a_restarted_member_is_counted_once_from_its_first_message() {
     let (mut table, now) = table();
     assert_eq!(table.apply(update("a", 1, 10, 7), Itself, now, 0), Merged(Staleness::Facts));
