@@ -92,6 +92,9 @@ pub struct MemberProtocol {
     stale: Staleness,
     /// Claims that were received and not answered yet, by their member's address.
     unanswered: BTreeMap<SocketAddr, Vec<Answer>>,
+    /// Addresses that were sent this member's record, and have sent nothing yet. They also get the
+    /// goodbye, or they would report this member as lost.
+    introduced_to: Vec<SocketAddr>,
     messages: Vec<AddressedMessage>,
     events: Vec<ProtocolEvent>,
 }
@@ -109,6 +112,7 @@ impl MemberProtocol {
             next_heartbeat_at: now,
             stale: Staleness::Facts,
             unanswered: BTreeMap::new(),
+            introduced_to: Vec::new(),
             messages: Vec::new(),
             events: Vec::new(),
         }
@@ -205,6 +209,7 @@ impl MemberProtocol {
         if addr != self.own_record.addr() {
             let record = self.own_record.complete_record(now);
             self.send(Message::Push(record), vec![addr]);
+            self.introduced_to.push(addr);
         }
         self.contact(addr, now);
     }
@@ -269,6 +274,7 @@ impl MemberProtocol {
             ApplyOutcome::Refused => self.events.push(ProtocolEvent::TableFull),
         }
         if origin == UpdateOrigin::Itself {
+            self.introduced_to.retain(|addr| *addr != other.addr);
             self.table.record_clock(tag, receipt.clock_ahead_ms, now.at);
             self.orders.set_ahead(self.table.tier_ahead_ms());
             if receipt.lacks_list {
@@ -451,7 +457,10 @@ impl MemberProtocol {
         if push != Push::Repeat {
             self.schedule.mark_sent();
         }
-        let targets = self.table.targets();
+        let mut targets = self.table.targets();
+        if update.phase == MemberPhase::Gone {
+            targets.extend(&self.introduced_to);
+        }
         self.send(Message::Push(update), targets);
         true
     }

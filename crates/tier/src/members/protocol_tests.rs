@@ -461,3 +461,18 @@ fn gossip_is_not_renewed_for_a_member_that_has_a_path_or_has_not_answered() {
     tier.advance(10_000 * MS);
     assert_eq!(tier.instances[0].take_gossip(tier.now.at), None);
 }
+
+/// In a failed upgrade, the old process's second name leaves before its first one has answered.
+#[test]
+fn a_member_that_has_only_got_the_record_also_gets_the_goodbye() {
+    let mut tier = TestTier::new(&["a"]);
+    tier.add_instance("a.old-00ff", 2);
+    let (now, second) = (tier.now.at, &mut tier.instances[1]);
+    second.push(Push::All, reports(7), now);
+    second.introduce_to(addr(0), now);
+    second.set_phase(MemberPhase::Gone, now + MS);
+    second.push(Push::All, reports(7), now + MS);
+    tier.deliver();
+    let states: Vec<_> = tier.instances[0].view().members.iter().map(|one| one.state).collect();
+    assert_eq!(states, [MemberState::Gone]);
+}
