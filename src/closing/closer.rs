@@ -45,7 +45,7 @@ pub(super) struct JobRule {
     until: Until,
     /// For [`Selection::Repeated`].
     selector: Option<Arc<Selector>>,
-    /// For [`Selection::Batches`].
+    /// For [`Selection::Batches`] and [`Selection::Watched`].
     next_batch: Option<Arc<Mutex<NextBatch>>>,
 }
 
@@ -219,7 +219,7 @@ impl Closer {
     pub(super) fn submit_all(&self, jobs: Vec<CloseJob>) -> usize {
         let repeated = jobs.iter().filter_map(|job| match &job.selection {
             Selection::Repeated(selector) => Some((job.key.cause, selector)),
-            Selection::Once(_) | Selection::Batches(_) => None,
+            Selection::Once(_) | Selection::Batches(_) | Selection::Watched(..) => None,
         });
         let mut selected = self.select_each(&repeated.collect::<Vec<_>>()).into_iter();
         let peers = self.peers();
@@ -235,6 +235,10 @@ impl Closer {
                 Selection::Batches(next_batch) => {
                     rule.next_batch = Some(Arc::new(Mutex::new(next_batch)));
                     VecDeque::new()
+                }
+                Selection::Watched(connections, watch) => {
+                    rule.next_batch = Some(Arc::new(Mutex::new(watch)));
+                    connections
                 }
             };
             count += connections.len();

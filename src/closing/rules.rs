@@ -1,12 +1,12 @@
 //! `tidegate level --rules`: closes the clients that belong to another pool by now, so that they reconnect to it.
 
 use super::closer::{CloseJob, Closer};
-use super::selection::Selection;
+use super::selection::{NextBatch, Selection};
 use crate::running::listeners::ActiveListener;
 use crate::running::pool_set::Pools;
-use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tidegate_relay::listener::Settings;
 use tidegate_relay::relay::{ConnectionView, LEGACY_RULE};
 use tidegate_tier::closing::admission::AdmissionRule;
@@ -17,74 +17,98 @@ use tidegate_wire::server_names::ServerNames;
 /// Pools by the server name of TLS that is passed through.
 type PoolsByServerName = ServerNames<Option<String>>;
 
+/// Where the listeners send their clients at one moment.
+struct Routing {
+    listeners: Arc<Vec<ActiveListener>>,
+    /// By the name of a listener: its index, and its routes.
+    by_name: HashMap<String, (usize, PoolsByServerName)>,
+}
+
+impl Routing {
+    fn new(listeners: Arc<Vec<ActiveListener>>) -> Self {
+        let mut by_name = HashMap::new();
+        for (index, ActiveListener { settings, .. }) in listeners.iter().enumerate() {
+            let mut names = PoolsByServerName::default();
+            for (name, pool) in settings.routes.iter().flatten() {
+                *names.entry(name) = Some(pool.clone());
+            }
+            by_name.insert(settings.name.clone(), (index, names));
+        }
+        Self { listeners, by_name }
+    }
+
+    /// Whether this is a connection of `pool` whose client belongs to another pool. Connections of
+    /// a listener that is gone belong nowhere else.
+    fn is_misplaced(&self, connection: &ConnectionView<'_>, pool: &str, pools: &Pools) -> bool {
+        let origin = connection.origin();
+        origin.pool == pool
+            && connection.endpoint().is_some()
+            && self.by_name.get(&origin.listener).is_some_and(|(index, names)| {
+                let settings = &self.listeners[*index].settings;
+                !pools_of(connection, settings, names, pools).any(|one| one == pool)
+            })
+    }
+}
+
 impl Closer {
     /// Closes this instance's connections of a pool whose clients now belong to another one, and returns their number. In a dry run they
     /// are counted and stay.
     pub(crate) fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize {
         let pools = self.pools.now();
-        let of_listener = |active: &ActiveListener| {
-            let mut names = PoolsByServerName::default();
-            for (name, pool) in active.settings.routes.iter().flatten() {
-                *names.entry(name) = Some(pool.clone());
-            }
-            (active.settings.name.clone(), (active.settings.clone(), names))
-        };
-        let mut listeners: HashMap<_, _> = self.listeners.load().iter().map(of_listener).collect();
-        let is_selected = |connection: &ConnectionView<'_>| {
-            let origin = connection.origin();
-            // Connections of a listener that is gone belong nowhere else.
-            let belongs = |(settings, names)| {
-                pools_of(connection, settings, names, &pools).any(|one| one == pool)
-            };
-            origin.pool == pool
-                && connection.endpoint().is_some()
-                && listeners
-                    .get(&origin.listener)
-                    .is_some_and(|(settings, names)| !belongs((settings, names)))
-        };
-        let selected_listeners = RefCell::new(BTreeSet::new());
-        let connections = self.select(JobCause::Rules, |connection| {
-            let is_selected = is_selected(connection);
-            let listener = &connection.origin().listener;
-            if is_selected && !selected_listeners.borrow().contains(listener) {
-                selected_listeners.borrow_mut().insert(listener.clone());
-            }
-            is_selected
-        });
+        let routing = Routing::new(self.listeners.load_full());
+        let connections = self
+            .select(JobCause::Rules, |connection| routing.is_misplaced(connection, pool, &pools));
         if is_dry_run {
             return connections.len();
         }
         let key = JobKey::of_pool(JobCause::Rules, pool);
         // The operator may have corrected what has paused the last run.
         self.table.lock().forget(&key);
-        // The selection only holds for the rules that made it. After a rollback, the job would close
-        // clients that are where they belong, and a pause would never end.
-        listeners.retain(|name, _| selected_listeners.borrow().contains(name));
-        let (active, pool_name) = (Arc::clone(&self.listeners), pool.to_owned());
+        let is_called_off = Arc::new(AtomicBool::new(false));
+        let watch = watch_for_rollback(routing, pool.to_owned(), Arc::clone(&is_called_off));
         let until = move |progress: &JobProgress| {
-            let is_rerouted =
-                active.load().iter().any(|ActiveListener { settings: new, .. }| {
-                    listeners.get(&new.name).is_some_and(|(old, _)| {
-                        old.pool != new.pool || old.rules != new.rules || old.routes != new.routes
-                    })
-                });
-            if is_rerouted && progress.left > 0 {
-                tracing::info!(
-                    pool = pool_name,
-                    connections = progress.left,
-                    "the rules have changed, so the move ends; `tidegate level --rules` applies the new ones"
-                );
-            }
-            JobPhase::closing_while(!progress.is_finished && !is_rerouted).into()
+            JobPhase::closing_while(!progress.is_finished && !is_called_off.load(Relaxed)).into()
         };
         self.submit(CloseJob {
             key,
-            selection: Selection::Once(connections),
+            selection: Selection::Watched(connections, watch),
             pace: JobPace::Braked(self.level_rate(pool, rate)),
             admission: AdmissionRule::of_command(rate),
             until: Box::new(until),
         })
     }
+}
+
+/// Sets `is_called_off` when a reload lets a client stay that `original` has selected. The job would
+/// close it where it belongs, and a pause would never end. Other reloads leave the job running.
+fn watch_for_rollback(
+    original: Routing,
+    pool: String,
+    is_called_off: Arc<AtomicBool>,
+) -> NextBatch {
+    let mut seen = Arc::clone(&original.listeners);
+    Box::new(move |closer| {
+        let listeners = closer.listeners.load_full();
+        if Arc::ptr_eq(&listeners, &seen) {
+            return None;
+        }
+        seen = Arc::clone(&listeners);
+        let (current, pools) = (Routing::new(listeners), closer.pools.now());
+        let mut may_stay = false;
+        closer.visit(|_, connection| {
+            may_stay = may_stay
+                || original.is_misplaced(connection, &pool, &pools)
+                    && !current.is_misplaced(connection, &pool, &pools)
+                    && current.by_name.contains_key(&connection.origin().listener);
+        });
+        if may_stay && !is_called_off.swap(true, Relaxed) {
+            tracing::info!(
+                pool,
+                "the move ends, because the new rules let some of its clients stay; `tidegate level --rules` applies them"
+            );
+        }
+        None
+    })
 }
 
 /// The pool that a new connection of the client would go to, and the fallbacks that replace it now.

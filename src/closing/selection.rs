@@ -48,6 +48,8 @@ pub(super) enum Selection {
     Repeated(Selector),
     /// None at first, and more whenever the job asks for them.
     Batches(NextBatch),
+    /// These connections, with a function that runs before each step and may visit all connections.
+    Watched(VecDeque<SelectedConnection>, NextBatch),
 }
 
 #[derive(Debug)]

@@ -89,6 +89,11 @@ impl Scenario {
                 let late = world.closed() - before;
                 return if late == 0 { Ok(()) } else { Err(format!("{late} closes after it")) };
             }
+            // A reload that sends the same clients to the same pool changes nothing.
+            if self.job == Job::Migration {
+                sleep_ms(500).await;
+                world.running(None).iter().for_each(|process| process.add_idle_rule());
+            }
             if self.is_denying {
                 sleep_ms(SPAN).await;
                 world.running(None).iter().try_for_each(|process| check_closes(&world, process))
@@ -131,7 +136,10 @@ impl Scenario {
             let mut jobs = processes.iter().flat_map(|one| one.lifecycle.closer.jobs(""));
             jobs.all(|job| job.left == 0)
         };
-        if world.wait_until(limit, has_moved).await && world.closed() > 0 {
+        let least = if self.job == Job::Migration { DEVICES as usize } else { 1 };
+        let has_ended = world.wait_until(limit, has_moved).await;
+        sleep_ms(500).await;
+        if has_ended && world.closed() >= least {
             Ok(())
         } else {
             Err(format!("only {} closes in {} ms", world.closed(), now_ms() - began))

@@ -328,6 +328,15 @@ impl Process {
         *self.worker.new_pool.lock() = Some(Arc::new(new_pool));
     }
 
+    /// Gives the listener of [`Self::migrate`] a route back to [`POOL`] that no client matches.
+    pub(super) fn add_idle_rule(&self) {
+        self.set_listener(|settings| {
+            settings.name = ConnectionOrigin::default().listener;
+            STANDBY.clone_into(&mut settings.pool);
+            settings.routes = Some([("unused.test".to_owned(), POOL.to_owned())].into());
+        });
+    }
+
     /// Reverts [`Self::migrate`].
     pub(super) fn restore_rules(&self) {
         self.set_listener(|settings| settings.name = ConnectionOrigin::default().listener);
