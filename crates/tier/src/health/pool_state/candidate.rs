@@ -369,6 +369,8 @@ impl Candidate {
         if self.health.verdict() == ReportedHealth::Up {
             view.first_up_at.get_or_insert(now);
         }
+        // The state stays `down`, but the log would blame the closed port for the whole start.
+        let begins_start = failure == Some(FailureKind::Starting) && view.failure != failure;
         view.why = why;
         view.failure = failure;
         view.until = until;
@@ -389,7 +391,7 @@ impl Candidate {
         view.latency = latency;
         view.share = self.slowness.0;
         effects.changed = true;
-        if is_news {
+        if is_news || begins_start {
             effects.transitions.push(Transition {
                 endpoint: self.view.target.id,
                 from: Some(from),

@@ -14,16 +14,19 @@ use std::time::{Duration, Instant};
 /// broker that serves clients must not stay unused for that.
 pub const START_TIME: Duration = Duration::from_secs(60);
 
-const REASON: &str = "starting: its MQTT port is open again, and its API does not answer yet";
+const REASON: &str =
+    "starting: its MQTT port is open again, and clients wait up to a minute for its API";
 
 /// Follows the probes of one broker through a restart.
 #[derive(Debug, Default)]
 pub(super) enum StartWatch {
-    /// The API has not answered yet, or not since a start that took too long.
+    /// The API has not answered yet, or has failed for too long beside an open port.
     #[default]
     Unanswered,
     /// The API has answered since the port was last found closed.
     Running,
+    /// The API fails beside an open port. In a stop that is brief, because the port closes next.
+    ApiClosed { since: Instant },
     /// The API had answered, and then a probe could not connect to the broker.
     Stopped,
     /// The port is open again, and the API does not answer.
@@ -58,9 +61,16 @@ impl StartWatch {
                 | ProbeResult::Draining(_)
                 | ProbeResult::Full(_),
             ) => *self = Self::Running,
+            (Self::Running, ProbeResult::PortOnly(_) | ProbeResult::Silent(_)) => {
+                *self = Self::ApiClosed { since: now };
+            }
+            // The API has been dead for so long that a restart will hardly bring it back.
+            (Self::ApiClosed { since }, _) if now >= *since + start_time => {
+                *self = Self::Unanswered;
+            }
             (Self::Unanswered, _)
             | (_, ProbeResult::Down(_))
-            | (Self::Running, ProbeResult::PortOnly(_) | ProbeResult::Silent(_)) => {}
+            | (Self::ApiClosed { .. }, ProbeResult::PortOnly(_) | ProbeResult::Silent(_)) => {}
             (_, ProbeResult::Refused | ProbeResult::Unreachable(_)) => *self = Self::Stopped,
             (_, ProbeResult::PortOnly(_) | ProbeResult::Silent(_)) => {
                 let until = self.ends_at().unwrap_or(now + start_time);
@@ -93,7 +103,7 @@ impl StartWatch {
     pub(super) const fn ends_at(&self) -> Option<Instant> {
         match self {
             Self::Starting { until, .. } => Some(*until),
-            Self::Unanswered | Self::Running | Self::Stopped => None,
+            Self::Unanswered | Self::Running | Self::ApiClosed { .. } | Self::Stopped => None,
         }
     }
 

@@ -70,6 +70,16 @@ fn an_api_that_stays_dead_keeps_clients_away_for_one_minute_and_only_once() {
 }
 
 #[test]
+fn the_log_gets_one_line_when_a_broker_that_is_down_begins_to_start() {
+    let mut fixture = with_start_time(START_TIME);
+    play(&mut fixture, "urrr");
+    let lines =
+        [(); 2].map(|()| fixture.probe(1, ProbeResult::PortOnly("closed".into())).transitions);
+    assert!(lines[0][0].why.starts_with("starting"), "{lines:?}");
+    assert_eq!(lines[1], []);
+}
+
+#[test]
 fn the_minute_ends_without_a_further_probe() {
     let mut fixture = with_start_time(START_TIME);
     play(&mut fixture, "urrrp");
@@ -87,6 +97,7 @@ fn an_api_that_has_never_answered_or_fails_beside_an_open_port_shows_no_start() 
     check("ueeep", "UUUXL");
     check("urrruuppp", "UUUXXUUUL");
     check("uruppp", "UUUUUL");
+    check("uppp..prp", "UUULLLLXL");
 }
 
 #[test]
