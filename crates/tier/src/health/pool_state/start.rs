@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 pub const START_TIME: Duration = Duration::from_secs(60);
 
 const REASON: &str =
-    "starting: its MQTT port is open again, and clients wait up to a minute for its API";
+    "starting: its MQTT port is open again, and it stays down up to a minute until its API answers";
 
 /// Follows the probes of one broker through a restart.
 #[derive(Debug, Default)]
