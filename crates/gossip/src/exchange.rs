@@ -1,7 +1,7 @@
 //! Queries of the admin API to other members, such as which one has a client. This layer does not read them. A query is repeated until it
 //! is answered, and processed once. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -49,8 +49,9 @@ struct QuerySeries {
     origin: QueryId,
     /// The lowest position that is still accepted.
     floor: u64,
-    /// The positions of the processed queries, from `floor` on.
-    processed: BTreeSet<u64>,
+    /// A bit for each processed query from `floor` on, in words of 64 positions. A series outlives
+    /// its process, so an entry for each query would add up to 80 kB with every restart of a member.
+    processed: BTreeMap<u64, u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -157,7 +158,7 @@ impl<R> QueryExchange<R> {
                 from,
                 origin: id.wrapping_sub(SERIES_SPAN / 2),
                 floor: 0,
-                processed: BTreeSet::new(),
+                processed: BTreeMap::new(),
             });
         let is_new = series.position(from, id).is_some_and(|position| series.admit(position));
         if self.received.len() >= SERIES_MAX {
@@ -175,7 +176,8 @@ impl<R> QueryExchange<R> {
     pub fn forget(&mut self, from: SocketAddr, id: QueryId) {
         for series in &mut self.received {
             if let Some(position) = series.position(from, id) {
-                series.processed.remove(&position);
+                let (index, bit) = word_and_bit(position);
+                series.processed.entry(index).and_modify(|word| *word &= !bit);
             }
         }
     }
@@ -202,11 +204,24 @@ impl QuerySeries {
     /// Records a query. `false`: it was processed before, or may have been.
     fn admit(&mut self, position: u64) -> bool {
         self.floor = self.floor.max(position.saturating_sub(OVERTAKEN_MAX));
-        while self.processed.first().is_some_and(|first| *first < self.floor) {
+        let (first_index, _) = word_and_bit(self.floor);
+        while self.processed.first_key_value().is_some_and(|(index, _)| *index < first_index) {
             self.processed.pop_first();
         }
-        position >= self.floor && self.processed.insert(position)
+        if position < self.floor {
+            return false;
+        }
+        let (index, bit) = word_and_bit(position);
+        let word = self.processed.entry(index).or_default();
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        is_new
     }
+}
+
+/// Where [`QuerySeries::processed`] has the query at this position.
+const fn word_and_bit(position: u64) -> (u64, u64) {
+    (position / 64, 1 << (position % 64))
 }
 
 impl<R> SentQuery<R> {
@@ -281,6 +296,20 @@ mod tests {
     }
 
     #[test]
+    fn a_member_that_keeps_restarting_leaves_little_behind() {
+        let mut exchange = QueryExchange::<()>::new(0);
+        for start in 0..20 {
+            let ids = (0..2 * OVERTAKEN_MAX).map(|number| start * 4 * SERIES_SPAN + number);
+            for id in ids {
+                assert_eq!(exchange.on_query(member(1), id), QueryStatus::New);
+                assert_eq!(exchange.on_query(member(1), id), QueryStatus::Repeated);
+            }
+        }
+        let entries: usize = exchange.received.iter().map(|series| series.processed.len()).sum();
+        assert!(entries <= 20 * 65, "{entries}");
+    }
+
+    #[test]
     fn a_query_is_processed_once_however_many_others_come_in_between() {
         let mut exchange = QueryExchange::<()>::new(0);
         let kick = u64::MAX - 9;
@@ -299,7 +328,7 @@ mod tests {
         }
         assert_eq!(exchange.on_query(member(1), kick), QueryStatus::Repeated);
         let remembered = exchange.received.iter().map(|series| series.processed.len() as u64);
-        assert_eq!(remembered.max(), Some(OVERTAKEN_MAX + 1));
+        assert_eq!(remembered.max(), Some(OVERTAKEN_MAX / 64 + 1));
         assert_eq!((exchange.replies.len(), exchange.replies_bytes), (REPLIES_MAX, 0));
     }
 
