@@ -127,6 +127,13 @@ impl Ca {
         }
     }
 
+    /// A further CA certificate for this key, with this name and issuer.
+    pub(super) fn certified(&self, name: &str, signer: &Self) -> Certificate {
+        let mut params = params(name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.signed_by(self.issuer.key(), &signer.issuer).unwrap()
+    }
+
     pub(super) fn pem(&self) -> String {
         self.certificate.pem()
     }

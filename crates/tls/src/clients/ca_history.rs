@@ -66,13 +66,9 @@ impl CaChange<'_> {
         let Some(key) = self.signer_of(list) else {
             let has_former_ca =
                 self.before.listed.iter().any(|ca| self.after.lists(&ca.public_key));
-            // The list's CA is unknown. Until a client has sent it as an intermediate, it may be
-            // below any CA that stays in `client_ca`.
-            return if anchors.is_empty() && has_former_ca {
-                CaAccess::Possible
-            } else {
-                by_anchors
-            };
+            // The list's CA is unknown, so it may be below any CA that stays in `client_ca`. That
+            // clients have sent it below one root does not rule out a certificate from another.
+            return if has_former_ca { CaAccess::Possible } else { by_anchors };
         };
         match self.access_of(key, &mut Vec::new()) {
             // The operator has removed the CA together with its list, so that is no accident. The

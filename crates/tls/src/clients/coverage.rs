@@ -111,8 +111,7 @@ fn report_lost(list: &Crl, access: CaAccess, report: &mut TlsReport) {
 #[cfg(test)]
 mod tests {
     use crate::clients::tests::Fixture;
-    use crate::testing::{Ca, CrlOptions, der_of, params, pem};
-    use rcgen::{BasicConstraints, IsCa};
+    use crate::testing::{Ca, CrlOptions, der_of, pem};
 
     fn root_and_issuing() -> (Ca, Ca) {
         let root = Ca::new("root");
@@ -217,26 +216,23 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_a_sent_ca_leaves_with_the_root_below_which_it_was_seen() {
+    fn the_list_of_a_sent_ca_outlasts_the_root_below_which_it_was_seen() {
         let (root, issuing) = root_and_issuing();
         let next = Ca::new("next");
-        for (was_sent, lost) in [(true, 0), (false, 1)] {
-            let mut fixture =
-                Fixture::new(&[&root, &next], &[next.list(&[]) + &issuing.list(&[7])]);
-            if was_sent {
-                fixture.verify(&issuing.chain(8)).unwrap();
-            }
-            replace_cas(&mut fixture, &[&next]);
-            assert_eq!(replace_lists(&mut fixture, &next.list(&[])), lost);
-        }
+        let mut fixture = Fixture::new(&[&root, &next], &[next.list(&[]) + &issuing.list(&[7])]);
+        fixture.verify(&issuing.chain(8)).unwrap();
+        replace_cas(&mut fixture, &[&next]);
+        assert_eq!(replace_lists(&mut fixture, &next.list(&[])), 1);
+        let below_next = issuing.certified("issuing", &next);
+        let chain = |serial| [issuing.client(serial), below_next.der().clone()];
+        fixture.verify(&chain(7)).unwrap_err();
+        fixture.verify(&chain(8)).unwrap();
     }
 
     #[test]
     fn the_list_of_a_former_root_stays_if_clients_send_it_as_an_intermediate() {
         let [old, next] = ["old", "next"].map(Ca::new);
-        let mut crossed = params("old");
-        crossed.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let crossed = crossed.signed_by(old.issuer.key(), &next.issuer).unwrap();
+        let crossed = old.certified("old", &next);
         let chain = |serial| [old.client(serial), crossed.der().clone()];
         let mut fixture = Fixture::new(&[&old, &next], &[old.list(&[7]) + &next.list(&[])]);
         replace_cas(&mut fixture, &[&next]);
