@@ -242,6 +242,45 @@ mod tests {
     }
 
     #[test]
+    fn the_list_of_a_root_stays_if_a_client_has_sent_its_cross_certificate() {
+        let [old, next, forger] = ["old", "next", "next"].map(Ca::new);
+        for (signer, serial, lost) in [(&next, 8, 1), (&next, 7, 1), (&forger, 8, 0)] {
+            let crossed = old.certified("old", signer).der().clone();
+            let mut fixture = Fixture::new(&[&old, &next], &[old.list(&[7]) + &next.list(&[])]);
+            // The same certificate from a client of another CA must not hide it.
+            fixture.verify(&[next.client(8), crossed.clone()]).unwrap();
+            assert_eq!(fixture.verify(&[old.client(serial), crossed.clone()]).is_ok(), serial == 8);
+            replace_cas(&mut fixture, &[&next]);
+            assert_eq!(replace_lists(&mut fixture, &next.list(&[])), lost);
+            fixture.verify(&[old.client(7), crossed]).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn the_list_of_a_listed_ca_stays_if_a_client_has_sent_its_way_to_a_root() {
+        let (root, upper) = root_and_issuing();
+        let lower = Ca::until(2040, "lower", Some((&upper, 1)));
+        let chain =
+            |serial| [&lower.chain(serial)[..], &[upper.certificate.der().clone()]].concat();
+        let mut fixture = Fixture::new(&[&root, &lower], &[root.list(&[]) + &lower.list(&[7])]);
+        fixture.verify(&chain(8)).unwrap();
+        fixture.folder.write("ca.crt", &root.pem());
+        assert_eq!(replace_lists(&mut fixture, &root.list(&[])), 1);
+        fixture.verify(&chain(7)).unwrap_err();
+    }
+
+    #[test]
+    fn the_list_of_a_revoked_ca_may_leave_although_clients_send_that_ca() {
+        let (root, issuing) = root_and_issuing();
+        let chain = [&issuing.chain(8)[..], &[Ca::new("other").certificate.der().clone()]].concat();
+        let mut fixture = Fixture::new(&[&root, &issuing], &[root.list(&[]) + &issuing.list(&[7])]);
+        fixture.verify(&chain).unwrap();
+        assert_eq!(replace_lists(&mut fixture, &(root.list(&[1]) + &issuing.list(&[7]))), 0);
+        fixture.verify(&chain).unwrap_err();
+        assert_eq!(replace_lists(&mut fixture, &root.list(&[1])), 0);
+    }
+
+    #[test]
     fn the_parts_of_a_list_may_move_or_merge_but_not_become_fewer() {
         let ca = Ca::new("devices");
         let [a, b, c] = ["http://a.test", "http://b.test", "http://c.test"].map(|uri| {

@@ -33,8 +33,7 @@ pub(crate) struct Crl {
     pub(crate) is_reencoded: bool,
     signer: OnceLock<Vec<u8>>,
     /// The keys in `client_ca` below which clients have sent the list's CA as an intermediate.
-    /// `None`: the signer is in `client_ca` itself.
-    anchors: Option<Mutex<BTreeSet<Vec<u8>>>>,
+    anchors: Mutex<BTreeSet<Vec<u8>>>,
 }
 
 impl Deref for Crl {
@@ -89,14 +88,12 @@ impl Crl {
 
     /// The keys in `client_ca` below which clients have sent the list's CA as an intermediate.
     pub(crate) fn anchors(&self) -> BTreeSet<Vec<u8>> {
-        self.anchors.as_ref().map(|anchors| anchors.lock().clone()).unwrap_or_default()
+        self.anchors.lock().clone()
     }
 
-    /// The list has applied to a path that ends at this CA.
+    /// A client has sent the list's CA on a path that ends at this anchor.
     pub(crate) fn record_anchor(&self, anchor: &TrustAnchor<'_>) {
-        if let Some(anchors) = &self.anchors {
-            anchors.lock().insert(spki_for_anchor(anchor).to_vec());
-        }
+        self.anchors.lock().insert(spki_for_anchor(anchor).to_vec());
     }
 
     /// Whether one of the lists replaces the other. Never before both signers are known, because a list may name no signer, or a wrong one.
@@ -216,14 +213,13 @@ fn with_signer(
         is_bound_to_name: false,
         is_reencoded: false,
         signer: OnceLock::new(),
-        anchors: Some(Mutex::default()),
+        anchors: Mutex::default(),
     };
     if let Some(signer) = signer(&list, context, file)? {
         list.is_bound_to_name = signer.subject == list.issuer.canonical;
         let anchor = webpki::anchor_from_trusted_cert(&signer.der);
         list.is_reencoded = anchor.is_ok_and(|ca| *ca.subject != *list.issuer.written);
         list.signer = signer.public_key.clone().into();
-        list.anchors = None;
     }
     report_dates(&list, context.settings.crl_expired, file);
     Some(list)

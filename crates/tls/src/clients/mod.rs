@@ -216,6 +216,7 @@ mod path_tests;
 mod recheck;
 pub(super) mod revocability;
 pub(super) mod revocation;
+mod seen_chains;
 pub(super) mod signed;
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use crate::files::report::{FileReport, TlsReport};
 use crate::files::{TlsFiles, crl_file, validity};
 use crate::settings::CrlExpired;
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{TrustAnchor, UnixTime};
+use rustls::pki_types::UnixTime;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use webpki::{Cert, Error, VerifiedPath};
@@ -137,17 +137,42 @@ impl Revocation {
     ) -> Result<(), Error> {
         let mut certificate = &**path.end_entity();
         for issuer in path.intermediate_certificates() {
-            self.check(certificate, || Issuer::sent(issuer), path.anchor(), rules, now)?;
+            self.check(certificate, || Issuer::sent(issuer), rules, now)?;
             certificate = issuer;
         }
-        self.check(certificate, || Issuer::listed(path.anchor()), path.anchor(), rules, now)
+        self.check(certificate, || Issuer::listed(path.anchor()), rules, now)
+    }
+
+    /// Records the anchor of a path with the lists of its intermediates, down to the first revoked
+    /// one. Those at the top for which `is_listed` holds are left out: `client_ca` shows their issuers.
+    pub(crate) fn record_path(
+        &self,
+        path: &VerifiedPath<'_>,
+        is_listed: impl Fn(&[u8]) -> bool,
+        rules: &RevocationRules,
+        now: UnixTime,
+    ) {
+        let intermediates: Vec<_> = path.intermediate_certificates().collect();
+        let mut issuer = Issuer::listed(path.anchor());
+        let mut is_known = true;
+        for ca in intermediates.into_iter().rev() {
+            if self.check(ca, || issuer, rules, now) == Err(Error::CertRevoked) {
+                return;
+            }
+            issuer = Issuer::sent(ca);
+            is_known &= is_listed(&ca.der());
+            for list in self.lists.iter().filter(|_| !is_known) {
+                if list.applies_to(ca.subject(), &issuer, &rules.algorithms) == Ok(true) {
+                    list.record_anchor(path.anchor());
+                }
+            }
+        }
     }
 
     fn check<'a>(
         &self,
         certificate: &Cert<'_>,
         issuer: impl FnOnce() -> Issuer<'a>,
-        anchor: &TrustAnchor<'_>,
         rules: &RevocationRules,
         now: UnixTime,
     ) -> Result<(), Error> {
@@ -159,7 +184,6 @@ impl Revocation {
         let mut lists = Vec::new();
         for list in &self.lists {
             if list.applies_to(name, &issuer, &rules.algorithms)? {
-                list.record_anchor(anchor);
                 lists.push(list);
             }
         }

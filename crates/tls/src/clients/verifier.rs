@@ -7,6 +7,7 @@
 
 use super::path::{self, ListedCertificate, PathRefusal};
 use super::revocation::{Revocation, RevocationRules, seconds};
+use super::seen_chains::SeenChains;
 use crate::anchors::{Anchors, PeerChain, with_readable_key};
 use crate::settings::{ClientAuth, ClientSettings};
 use rustls::client::danger::HandshakeSignatureValid;
@@ -17,7 +18,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, ExtendedKeyPurpose, OtherError,
     SignatureScheme,
 };
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::collections::HashMap;
 use std::iter::once;
 use std::sync::Arc;
@@ -42,6 +43,7 @@ pub(crate) struct ClientVerifier {
     devices: HashMap<Vec<u8>, usize>,
     names: Vec<DistinguishedName>,
     revocation: Revocation,
+    seen: SeenChains,
     rules: RevocationRules,
     /// Clients without a certificate are accepted.
     is_optional: bool,
@@ -68,6 +70,7 @@ impl ClientVerifier {
         let devices = listed.iter().enumerate().filter(|(_, one)| one.is_self_signed);
         Self {
             devices: devices.map(|(at, one)| (one.facts.der.to_vec(), at)).collect(),
+            seen: SeenChains::new(&listed),
             names,
             anchors,
             listed,
@@ -129,6 +132,21 @@ impl ClientVerifier {
         }
     }
 
+    /// Records every path of a client with the lists of its intermediates, which have to stay for as
+    /// long as one of these paths is open.
+    fn record_paths(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) {
+        // Refusing each path has webpki go on to the next one.
+        drop(self.verify(end_entity, intermediates, now, &|path, _| {
+            self.revocation.record_path(path, |der| self.seen.is_listed(der), &self.rules, now);
+            Err(Error::UnknownIssuer)
+        }));
+    }
+
     /// Checks a path that webpki has verified. webpki's errors cannot hold a [`PathRefusal`], so the first one is put into `refusal`.
     /// Returns the position of its anchor.
     fn check_path(
@@ -170,9 +188,16 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.verify(end_entity, intermediates, now, &|path, _| {
+        let has_lists = !self.revocation.lists().is_empty();
+        let is_new = Cell::new(false);
+        let verified = self.verify(end_entity, intermediates, now, &|path, _| {
+            is_new.set(is_new.get() || (has_lists && self.seen.is_new(path, intermediates)));
             self.revocation.check_path(path, &self.rules, now)
-        })
+        });
+        if is_new.get() {
+            self.record_paths(end_entity, intermediates, now);
+        }
+        verified
     }
 
     fn verify_tls12_signature(
