@@ -278,7 +278,8 @@ pub(super) fn seconds(now: UnixTime) -> i64 {
 #[cfg(test)]
 mod tests {
     use crate::clients::tests::Fixture;
-    use crate::testing::{Ca, CrlOptions};
+    use crate::files::crl_content::CrlContent;
+    use crate::testing::{Ca, CrlOptions, der_of};
 
     /// The fixture's time is in 2027.
     #[test]
@@ -303,6 +304,19 @@ mod tests {
                     fixture.verify(&issuing.chain(8)).unwrap();
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_list_from_a_clock_that_is_minutes_ahead_counts_by_its_date() {
+        let ca = Ca::new("devices");
+        let [old, new] = [(2026, 9), (2027, 3)].map(|(year, number)| {
+            let list = ca.list_with(year, &[], &CrlOptions { number, ..CrlOptions::default() });
+            CrlContent::parse(der_of(&list)).unwrap()
+        });
+        for (seconds_ahead, is_newer) in [(0, true), (4, true), (600, true), (601, false)] {
+            let age = new.compare_age(&old, new.issued_at - seconds_ahead);
+            assert_eq!(age.is_gt(), is_newer, "{seconds_ahead}");
         }
     }
 

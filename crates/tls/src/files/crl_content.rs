@@ -20,6 +20,10 @@ use x509_parser::oid_registry::{
 use x509_parser::revocation_list::{CertificateRevocationList, RevokedCertificate};
 use x509_parser::x509::ReasonCode;
 
+/// How far a CA's clock may be ahead before its list counts as signed in advance. A list is often
+/// read within seconds of its signing, and the choice between lists lasts until the next reading.
+const CLOCK_SKEW_SECONDS_MAX: i64 = 600;
+
 #[derive(Debug)]
 pub(crate) struct CrlContent {
     pub(crate) der: Vec<u8>,
@@ -89,12 +93,12 @@ impl CrlContent {
 
     /// Compares two lists of a CA: the newer one is greater. Dates decide, because a CA that is
     /// restored from a backup repeats its numbers. But a list that was signed in advance must not
-    /// hide today's, so the numbers decide if a date is after `now`, in seconds since the epoch.
+    /// hide today's, so the numbers decide if a date is well after `now`, in seconds since the epoch.
     pub(crate) fn compare_age(&self, other: &Self, now: i64) -> Ordering {
         let by_date = self.issued_at.cmp(&other.issued_at);
         let numbers = self.number.as_ref().zip(other.number.as_ref());
         let by_number = numbers.map_or(Ordering::Equal, |(own, other)| own.cmp(other));
-        if self.issued_at.max(other.issued_at) > now {
+        if self.issued_at.max(other.issued_at) > now.saturating_add(CLOCK_SKEW_SECONDS_MAX) {
             by_number.then(by_date)
         } else {
             by_date.then(by_number)
