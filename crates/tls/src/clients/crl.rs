@@ -26,10 +26,7 @@ pub(crate) struct Crl {
     pub(crate) path: PathBuf,
     /// The line where the list begins.
     pub(crate) line: usize,
-    /// The signer is in `client_ca` under the list's issuer name. Otherwise the name may be
-    /// misspelt, so the list applies to everything that its key has signed.
-    pub(crate) is_bound_to_name: bool,
-    /// The list encodes the issuer's name in other bytes than the CA's certificate.
+    /// A certificate of the signer in `client_ca` has another name than the list, or other bytes for it.
     pub(crate) is_reencoded: bool,
     signer: OnceLock<Vec<u8>>,
     /// The keys in `client_ca` below which clients have sent the list's CA as an intermediate.
@@ -111,7 +108,7 @@ impl Crl {
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<bool, Error> {
         if let Some(signer) = self.signer() {
-            return Ok(signer == &*issuer.key && self.covers_name(name));
+            return Ok(signer == &*issuer.key);
         }
         let is_named = self.issuer.is(name);
         // The CAs of `client_ca` were tried when the list was read.
@@ -125,12 +122,6 @@ impl Crl {
             return Err(Error::InvalidCrlSignatureForPublicKey);
         }
         Ok(false)
-    }
-
-    /// Whether the list may apply to certificates with this issuer name. One key may have two
-    /// names, each with its own serial numbers.
-    pub(crate) fn covers_name(&self, name: &[u8]) -> bool {
-        !self.is_bound_to_name || self.issuer.is(name)
     }
 
     /// Whether this key is the signer, which is then known.
@@ -210,15 +201,14 @@ fn with_signer(
         content: Arc::clone(parsed),
         path: file.path.to_owned(),
         line,
-        is_bound_to_name: false,
         is_reencoded: false,
         signer: OnceLock::new(),
         anchors: Mutex::default(),
     };
     if let Some(signer) = signer(&list, context, file)? {
-        list.is_bound_to_name = signer.subject == list.issuer.canonical;
-        let anchor = webpki::anchor_from_trusted_cert(&signer.der);
-        list.is_reencoded = anchor.is_ok_and(|ca| *ca.subject != *list.issuer.written);
+        let cas = context.authorities.iter().filter(|ca| ca.public_key == signer.public_key);
+        let mut anchors = cas.filter_map(|ca| ca.anchor().ok());
+        list.is_reencoded = anchors.any(|ca| *ca.subject != *list.issuer.written);
         list.signer = signer.public_key.clone().into();
     }
     report_dates(&list, context.settings.crl_expired, file);

@@ -73,7 +73,7 @@ impl RevocationRecheck {
             return false;
         };
         let mut lists = self.revocation.lists().iter();
-        lists.any(|list| list.has(serial) && list.covers_name(issuer))
+        lists.any(|list| list.has(serial))
             || (!self.revoked_cas.is_empty() && self.revoked_cas.contains(&canonical(issuer)))
     }
 

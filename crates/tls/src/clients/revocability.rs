@@ -75,12 +75,11 @@ fn is_other_key_of(other: &CertificateFacts, ca: &CertificateFacts) -> bool {
     other.subject == ca.subject && other.public_key != ca.public_key
 }
 
-/// The lists that apply to the clients of a CA: those of its own name, or else misnamed ones.
+/// The lists that apply to the clients of a CA: those of its own name, or else the others of its key.
 fn lists_of<'a>(ca: &'a CertificateFacts, revocation: &'a Revocation) -> Vec<&'a Crl> {
     let signed = revocation.signed_by(&ca.public_key).map(|list| &**list);
-    let (named, mut others): (Vec<_>, Vec<_>) =
+    let (named, others): (Vec<_>, Vec<_>) =
         signed.partition(|list| list.issuer.canonical == ca.subject);
-    others.retain(|list| !list.is_bound_to_name);
     if named.is_empty() { others } else { named }
 }
 
@@ -111,8 +110,10 @@ fn report_lists(
         note.push_str("; the list of another key of that name does not apply to them");
     }
     file.note_at(ca.line, note);
+    let same_key = || cas.iter().filter(|other| other.public_key == ca.public_key);
     let unused = revocation.signed_by(&ca.public_key).filter(|list| {
-        !list.is_bound_to_name && !lists.iter().any(|used| used.issuer == list.issuer)
+        same_key().all(|other| other.subject != list.issuer.canonical)
+            && !lists.iter().any(|used| used.issuer == list.issuer)
     });
     for list in unused {
         let message = format_args!(
@@ -258,6 +259,25 @@ mod tests {
         assert!(warnings.contains("CN=issuing cannot be revoked"), "{warnings}");
         assert_eq!(Fixture::new(&[&root, &policy, &issuing], &lists).warnings(), "");
         assert_eq!(Fixture::new(&[&root, &issuing], &[]).warnings(), "");
+    }
+
+    #[test]
+    fn a_list_covers_each_name_of_its_key_that_has_none_of_its_own() {
+        let new = Ca::new("new");
+        let mut old = new.renamed("old");
+        old.certificate = new.certified("old", &old);
+        for (own, revoked, file) in [(None, 7, 0), (Some(old.list(&[8])), 8, 1)] {
+            let lists: Vec<_> = [new.list(&[7])].into_iter().chain(own).collect();
+            let fixture = Fixture::new(&[&old, &new], &lists);
+            for serial in [7, 8] {
+                assert_eq!(fixture.verify(&[old.client(serial)]).is_err(), serial == revoked);
+                assert_eq!(fixture.verify(&[new.client(serial)]).is_err(), serial == 7);
+            }
+            let notes = notes(&fixture);
+            assert!(notes.contains(&format!("CN=old are covered by the list in {file}.crl")));
+            assert!(notes.contains("CN=new are covered by the list in 0.crl"), "{notes}");
+            assert_eq!(fixture.warnings(), "");
+        }
     }
 
     #[test]
