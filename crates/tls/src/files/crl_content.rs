@@ -250,12 +250,23 @@ mod tests {
             damage in prop::option::of(any::<(prop::sample::Index, u8)>()),
         ) {
             let mut der = der_of(&Ca::new("devices").list(&serials));
+            // The library overlooks two faults that are not DER, and for which we may refuse a list.
+            let mut is_overlooked = false;
             if let Some((at, byte)) = damage {
-                *at.get_mut(&mut der) = byte;
+                let at = at.index(der.len());
+                let is_wrong_class = der[at] == SEQUENCE && byte & 0x1f == SEQUENCE & 0x1f;
+                let is_length_of_extensions = der[..at].ends_with(&[0xa0]);
+                is_overlooked = is_wrong_class || is_length_of_extensions;
+                der[at] = byte;
             }
             let content = CrlContent::parse(der.clone());
             let whole = x509_parser::parse_x509_crl(&der);
             prop_assert!(damage.is_some() || content.is_ok());
+            let is_usable = whole.as_ref().is_ok_and(|(_, list)| {
+                let mut extensions = list.iter_revoked_certificates().flat_map(RevokedCertificate::extensions);
+                check_extensions(list).is_ok() && !extensions.any(|extension| extension.critical)
+            });
+            prop_assert!(content.is_ok() == is_usable || is_overlooked, "{:?}", content.err());
             if let Ok(content) = content {
                 let (_, whole) = whole.unwrap();
                 let entries = whole.iter_revoked_certificates();
