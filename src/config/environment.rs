@@ -14,8 +14,8 @@ use std::time::SystemTime;
 use tidegate_runtime::files::{self, FILE_BYTES_MAX, LIST_BYTES_MAX, too_large};
 use tidegate_tls as tls;
 
-/// While a file of revocation lists is decoded, it takes up to this many times its size.
-const CRL_MEMORY_FACTOR: u64 = 5;
+/// Parsing a file of revocation lists takes up to this many times its size, beside its content.
+const CRL_PARSING_FACTOR: u64 = 4;
 
 /// Everything outside of the configuration file that its meaning depends on.
 pub trait Environment {
@@ -30,9 +30,14 @@ pub trait Environment {
         self.read(path)
     }
 
-    /// The content of a file of revocation lists, unless the memory is too short to decode it.
+    /// The content of a file of revocation lists, unless the memory is too short to hold it.
     fn read_crl(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.read_long(path)
+    }
+
+    /// Fails if the memory is too short to parse a file of revocation lists that has been read.
+    fn check_room_to_parse_crl(&self, _file_bytes: u64) -> io::Result<()> {
+        Ok(())
     }
 
     /// The paths in a folder, in any order.
@@ -87,6 +92,7 @@ pub fn files(env: &dyn Environment) -> tls::TlsFiles<'_> {
     tls::TlsFiles::new(|path| env.read(path), read_long, |folder| env.list(folder))
         .with_systems_cas(systems_cas.map(PathBuf::from))
         .with_parsed_crls(&PARSED_CRLS)
+        .with_room_check(|file_bytes| env.check_room_to_parse_crl(file_bytes))
 }
 
 /// The content of a configuration file, unless it is larger than one may be.
@@ -104,18 +110,22 @@ fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Refuses a file of revocation lists that would get the process killed, with all its clients.
-/// `read` reads the files of the kernel.
-fn check_room_for_crl(file_bytes: u64, read: impl Fn(&Path) -> Option<String>) -> io::Result<()> {
+/// The next step takes `factor` times its size. `read` reads the files of the kernel.
+fn check_room_for_crl(
+    file_bytes: u64,
+    factor: u64,
+    read: impl Fn(&Path) -> Option<String>,
+) -> io::Result<()> {
     // A short list must get through also in a storm, and a very long one has its own error.
     if !(FILE_BYTES_MAX..=LIST_BYTES_MAX).contains(&file_bytes) {
         return Ok(());
     }
-    let needed = file_bytes * CRL_MEMORY_FACTOR;
+    let needed = file_bytes * factor;
     match MemorySource::find(&read).room(&read) {
         Some(room) if room < needed => Err(io::Error::new(
             io::ErrorKind::OutOfMemory,
             format!(
-                "loading it takes {} MiB of memory, and only {} MiB are left below the limit of this host or its cgroup",
+                "loading it takes {} MiB more memory, and only {} MiB are left below the limit of this host or its cgroup",
                 needed.div_ceil(1 << 20),
                 room >> 20
             ),
@@ -142,8 +152,12 @@ impl Environment for System {
     }
 
     fn read_crl(&self, path: &Path) -> io::Result<Vec<u8>> {
-        check_room_for_crl(std::fs::metadata(path)?.len(), read_text)?;
+        check_room_for_crl(std::fs::metadata(path)?.len(), 1, read_text)?;
         self.read_long(path)
+    }
+
+    fn check_room_to_parse_crl(&self, file_bytes: u64) -> io::Result<()> {
+        check_room_for_crl(file_bytes, CRL_PARSING_FACTOR, read_text)
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
@@ -267,11 +281,12 @@ mod tests {
                 ("/sys/fs/cgroup/memory.max", "134217728\n"),
                 ("/sys/fs/cgroup/memory.current", &used),
             ];
-            check_room_for_crl(file_bytes, crate::config::memory_source::tests::reader(&files))
+            let read = crate::config::memory_source::tests::reader(&files);
+            check_room_for_crl(file_bytes, CRL_PARSING_FACTOR, read)
         };
-        check(20 << 20, 28).unwrap();
+        check(20 << 20, 48).unwrap();
         check(100_000, 128).unwrap();
-        let message = check(20 << 20, 29).unwrap_err().to_string();
-        assert!(message.contains("takes 100 MiB of memory, and only 99 MiB"), "{message}");
+        let message = check(20 << 20, 49).unwrap_err().to_string();
+        assert!(message.contains("takes 80 MiB more memory, and only 79 MiB"), "{message}");
     }
 }

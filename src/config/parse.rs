@@ -131,7 +131,6 @@ pub(super) fn readable_file(value: &ConfigValue<'_>) -> Option<PathBuf> {
     file_content(value).map(|(path, _)| path)
 }
 
-/// The path of a readable list, relative to the folder of the configuration file. A list may be
 /// The path of a file of revocation lists that can be read. It may be long.
 pub(super) fn readable_crl(value: &ConfigValue<'_>) -> Option<PathBuf> {
     read_with(value, |env, path| env.read_crl(path)).map(|(path, _)| path)
@@ -219,6 +218,9 @@ fn read_with(
         // The value or its variable may hold the token itself instead of a path, and must not appear in a log.
         Err(error) if value.shown() != format!("{text:?}") => {
             value.wrong(format_args!("cannot read the file: {error}"), A_FILE)
+        }
+        Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+            value.mistake(format_args!("cannot read {}: {error}", path.display()))
         }
         Err(error) => {
             value.mistake(format_args!("cannot read {}: {error}; {A_FILE}", path.display()))

@@ -57,7 +57,7 @@ impl ParsedCrls {
 pub(crate) fn read(files: &TlsFiles<'_>, file: &mut FileReport<'_>) -> Option<CrlSections> {
     let content = PemFile::content(files, &A_CRL, file)?;
     let Some(parsed_crls) = files.parsed_crls else {
-        return parse(content, file);
+        return parse(content, files, file);
     };
     let digest = files.digest_of(file.path);
     // Listeners notice a change at the same time. With the lock, only the first one parses it.
@@ -69,13 +69,16 @@ pub(crate) fn read(files: &TlsFiles<'_>, file: &mut FileReport<'_>) -> Option<Cr
         return Some(known.lists.clone());
     }
     let earlier_warnings = file.report.warnings.len();
-    let lists = parse(content, file)?;
+    let lists = parse(content, files, file)?;
     let warnings = file.report.warnings[earlier_warnings..].to_vec();
     parsed.insert(file.path.to_owned(), ParsedFile { digest, lists: lists.clone(), warnings });
     Some(lists)
 }
 
-fn parse(content: Vec<u8>, file: &mut FileReport<'_>) -> Option<CrlSections> {
+fn parse(content: Vec<u8>, files: &TlsFiles<'_>, file: &mut FileReport<'_>) -> Option<CrlSections> {
+    if let Err(error) = files.check_room(file.path, &content) {
+        return file.mistake(None, error);
+    }
     let pem = PemFile::parse(&content, &A_CRL, file)?;
     // Decoding makes further copies of a long list.
     drop(content);
@@ -145,6 +148,27 @@ mod tests {
         let (changed, warnings) = read_list(&folder, &parsed);
         assert!(changed.has(&[8]) && !changed.has(&[7]));
         assert_eq!(warnings, 0);
+    }
+
+    #[test]
+    fn only_a_changed_file_needs_room_for_parsing() {
+        let ca = Ca::new("devices");
+        let parsed = ParsedCrls::new();
+        let mut folder = MemoryFolder::default();
+        let unchanged = ca.list(&[7]);
+        folder.write("a.crl", &unchanged);
+        read_list(&folder, &parsed);
+        for (list, is_read) in [(unchanged, true), (ca.list(&[8]), false)] {
+            folder.write("a.crl", &list);
+            let files = folder.files().with_parsed_crls(&parsed);
+            let files = files.with_room_check(|_| Err(std::io::ErrorKind::OutOfMemory.into()));
+            let mut report = TlsReport::default();
+            let mut file =
+                FileReport { key: "crl".into(), path: "a.crl".as_ref(), report: &mut report };
+            assert_eq!(read(&files, &mut file).is_some(), is_read);
+            assert_eq!(report.mistakes.is_empty(), is_read);
+            assert_eq!(files.digest_of("a.crl".as_ref()).is_some(), is_read);
+        }
     }
 
     #[test]

@@ -28,6 +28,7 @@ pub struct TlsFiles<'a> {
     list: Box<ListFn<'a>>,
     systems_cas: Option<PathBuf>,
     parsed_crls: Option<&'a ParsedCrls>,
+    check_room: Box<CheckRoomFn<'a>>,
     digests: RefCell<FileDigests>,
 }
 
@@ -35,6 +36,7 @@ pub struct TlsFiles<'a> {
 pub(super) type FileDigests = BTreeMap<PathBuf, Option<u64>>;
 
 type ReadFn<'a> = dyn Fn(&Path) -> io::Result<Vec<u8>> + 'a;
+type CheckRoomFn<'a> = dyn Fn(u64) -> io::Result<()> + 'a;
 type ListFn<'a> = dyn Fn(&Path) -> io::Result<Vec<PathBuf>> + 'a;
 
 impl<'a> TlsFiles<'a> {
@@ -50,6 +52,7 @@ impl<'a> TlsFiles<'a> {
             list: Box::new(list),
             systems_cas: None,
             parsed_crls: None,
+            check_room: Box::new(|_| Ok(())),
             digests: RefCell::default(),
         }
     }
@@ -66,6 +69,22 @@ impl<'a> TlsFiles<'a> {
     pub const fn with_parsed_crls(mut self, parsed: &'a ParsedCrls) -> Self {
         self.parsed_crls = Some(parsed);
         self
+    }
+
+    /// Calls `check` with the size of a file of revocation lists that was read and has to be parsed.
+    /// An error refuses the file.
+    #[must_use]
+    pub fn with_room_check(mut self, check: impl Fn(u64) -> io::Result<()> + 'a) -> Self {
+        self.check_room = Box::new(check);
+        self
+    }
+
+    /// Whether there is memory to parse this file. Otherwise it counts as unread, so that it is a
+    /// change when a later attempt succeeds.
+    fn check_room(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+        (self.check_room)(content.len() as u64).inspect_err(|_| {
+            self.digests.borrow_mut().insert(path.to_owned(), None);
+        })
     }
 
     pub(super) fn systems_cas(&self) -> Option<&Path> {
