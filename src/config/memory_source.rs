@@ -153,13 +153,20 @@ impl MemorySource {
         let caches = files.reclaimable.iter().filter_map(|key| statistic(&all, key));
         // Only cgroup v2 reports it.
         let slab = statistic(&all, "slab_reclaimable ").unwrap_or(0);
-        let free_slab = slab.saturating_sub(connections * PINNED_SLAB_BYTES_PER_CONNECTION);
+        let free_slab =
+            slab.saturating_sub(connections.saturating_mul(PINNED_SLAB_BYTES_PER_CONNECTION));
         Some(caches.chain([free_slab]).fold(used, u64::saturating_sub))
     }
 
-    /// The bytes that are left until the kernel kills the process. `None`: unknown.
+    /// The bytes that are left until the kernel kills the process. Here the other programs of the
+    /// host count, too. `None`: unknown.
     pub(crate) fn room(&self, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-        Some(self.limit?.saturating_sub(self.used(0, read)?))
+        let host = read(Path::new("/proc/meminfo"));
+        let on_host = host.and_then(|all| kilobytes(&all, "MemAvailable:"));
+        // The number of connections is unknown here, so all of the slab counts as pinned.
+        let used = self.cgroup.as_ref().and_then(|_| self.used(u64::MAX, &read));
+        let in_cgroup = self.limit.zip(used).map(|(limit, used)| limit.saturating_sub(used));
+        on_host.into_iter().chain(in_cgroup).min()
     }
 
     /// The part of [`Self::used`] that is socket buffers. Only cgroup v2 counts them towards its limit; elsewhere `tcp_mem` bounds them.
@@ -272,6 +279,26 @@ pub(crate) mod tests {
         let used =
             |connections| MemorySource::find(reader(&files)).used(connections, reader(&files));
         assert_eq!([1000, 2000].map(used), [Some(8_500_000), Some(9_000_000)]);
+    }
+
+    #[test]
+    fn the_room_has_no_slab_and_is_at_most_what_the_host_has_available() {
+        let cgroup = [
+            ("/proc/self/cgroup", "0::/\n"),
+            ("/sys/fs/cgroup/memory.max", "10000000"),
+            ("/sys/fs/cgroup/memory.current", "9000000"),
+            ("/sys/fs/cgroup/memory.stat", "inactive_file 500000\nslab_reclaimable 2548000\n"),
+        ];
+        let host = [("/proc/self/status", "VmRSS:\t    1000 kB\n")];
+        for (files, available_kb, room) in
+            [(&cgroup[..], 4000, 1_500_000), (&cgroup, 1000, 1_024_000), (&host, 4000, 4_096_000)]
+        {
+            let read = |path: &Path| {
+                let content = reader(files)(path)?;
+                Some(content.replace("MemFree: 1", &format!("MemAvailable: {available_kb}")))
+            };
+            assert_eq!(MemorySource::find(read).room(read), Some(room));
+        }
     }
 
     #[test]
