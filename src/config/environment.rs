@@ -14,7 +14,7 @@ use std::time::SystemTime;
 use tidegate_runtime::files::{self, FILE_BYTES_MAX, LIST_BYTES_MAX, too_large};
 use tidegate_tls as tls;
 
-/// Parsing a file of revocation lists takes up to this many times its size, beside its content.
+/// Parsing revocation lists takes up to this many times the size of their PEM sections, beside the file.
 const CRL_PARSING_FACTOR: u64 = 4;
 
 /// Everything outside of the configuration file that its meaning depends on.
@@ -35,8 +35,8 @@ pub trait Environment {
         self.read_long(path)
     }
 
-    /// Fails if the memory is too short to parse a file of revocation lists that has been read.
-    fn check_room_to_parse_crl(&self, _file_bytes: u64) -> io::Result<()> {
+    /// Fails if the memory is too short to parse revocation lists whose PEM sections have this size.
+    fn check_room_to_parse_crl(&self, _pem_bytes: u64) -> io::Result<()> {
         Ok(())
     }
 
@@ -92,7 +92,7 @@ pub fn files(env: &dyn Environment) -> tls::TlsFiles<'_> {
     tls::TlsFiles::new(|path| env.read(path), read_long, |folder| env.list(folder))
         .with_systems_cas(systems_cas.map(PathBuf::from))
         .with_parsed_crls(&PARSED_CRLS)
-        .with_room_check(|file_bytes| env.check_room_to_parse_crl(file_bytes))
+        .with_room_check(|bytes| env.check_room_to_parse_crl(bytes))
 }
 
 /// The content of a configuration file, unless it is larger than one may be.
@@ -110,22 +110,23 @@ fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Refuses a file of revocation lists that would get the process killed, with all its clients.
-/// The next step takes `factor` times its size. `read` reads the files of the kernel.
+/// The next step takes `factor` times `bytes`. `read` reads the files of the kernel.
 fn check_room_for_crl(
-    file_bytes: u64,
+    bytes: u64,
     factor: u64,
     read: impl Fn(&Path) -> Option<String>,
 ) -> io::Result<()> {
     // A short list must get through also in a storm, and a very long one has its own error.
-    if !(FILE_BYTES_MAX..=LIST_BYTES_MAX).contains(&file_bytes) {
+    if !(FILE_BYTES_MAX..=LIST_BYTES_MAX).contains(&bytes) {
         return Ok(());
     }
-    let needed = file_bytes * factor;
+    let needed = bytes * factor;
     match MemorySource::find(&read).room(&read) {
         Some(room) if room < needed => Err(io::Error::new(
             io::ErrorKind::OutOfMemory,
             format!(
-                "loading it takes {} MiB more memory, and only {} MiB are left below the limit of this host or its cgroup",
+                "loading it takes {} MiB more memory, and only {} MiB are left below the limit of this host or its cgroup; \
+                 add memory, or have the CA leave expired certificates out of the list",
                 needed.div_ceil(1 << 20),
                 room >> 20
             ),
@@ -156,8 +157,8 @@ impl Environment for System {
         self.read_long(path)
     }
 
-    fn check_room_to_parse_crl(&self, file_bytes: u64) -> io::Result<()> {
-        check_room_for_crl(file_bytes, CRL_PARSING_FACTOR, read_text)
+    fn check_room_to_parse_crl(&self, pem_bytes: u64) -> io::Result<()> {
+        check_room_for_crl(pem_bytes, CRL_PARSING_FACTOR, read_text)
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
@@ -274,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_long_revocation_list_is_refused_if_the_cgroup_has_no_room_for_it() {
-        let check = |file_bytes, used: u64| {
+        let check = |bytes, used: u64| {
             let used = (used << 20).to_string();
             let files = [
                 ("/proc/self/cgroup", "0::/\n"),
@@ -282,7 +283,7 @@ mod tests {
                 ("/sys/fs/cgroup/memory.current", &used),
             ];
             let read = crate::config::memory_source::tests::reader(&files);
-            check_room_for_crl(file_bytes, CRL_PARSING_FACTOR, read)
+            check_room_for_crl(bytes, CRL_PARSING_FACTOR, read)
         };
         check(20 << 20, 48).unwrap();
         check(100_000, 128).unwrap();

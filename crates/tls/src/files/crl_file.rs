@@ -76,7 +76,7 @@ pub(crate) fn read(files: &TlsFiles<'_>, file: &mut FileReport<'_>) -> Option<Cr
 }
 
 fn parse(content: Vec<u8>, files: &TlsFiles<'_>, file: &mut FileReport<'_>) -> Option<CrlSections> {
-    if let Err(error) = files.check_room(file.path, &content) {
+    if let Err(error) = files.check_room(file.path, section_bytes(&content)) {
         return file.mistake(None, error);
     }
     let pem = PemFile::parse(&content, &A_CRL, file)?;
@@ -91,6 +91,20 @@ fn parse(content: Vec<u8>, files: &TlsFiles<'_>, file: &mut FileReport<'_>) -> O
     // Read all of them, so that every mistake is reported.
     let lists: Vec<_> = sections.map(|(_, section)| parse_section(section, file)).collect();
     lists.into_iter().collect()
+}
+
+/// The size of a file without the text around its sections, which takes no memory to parse.
+/// `openssl crl -text` writes three times as much text as base64.
+fn section_bytes(content: &[u8]) -> usize {
+    let mut is_inside = false;
+    let lines = content.split(|byte| matches!(byte, b'\n' | b'\r')).map(<[u8]>::trim_ascii);
+    let inside = lines.filter(|line| {
+        if line.ends_with(b"-----") {
+            is_inside = !line.starts_with(b"-----END");
+        }
+        is_inside
+    });
+    inside.map(<[u8]>::len).sum()
 }
 
 fn parse_section(
@@ -169,6 +183,23 @@ mod tests {
             assert_eq!(report.mistakes.is_empty(), is_read);
             assert_eq!(files.digest_of("a.crl".as_ref()).is_some(), is_read);
         }
+    }
+
+    #[test]
+    fn text_around_a_list_needs_no_room_for_parsing() {
+        let list = Ca::new("devices").list(&(1..=100).collect::<Vec<_>>());
+        let text = "    Serial Number: 07\n".repeat(1000);
+        let mut folder = MemoryFolder::default();
+        folder.write("a.crl", &format!("{text}{list}{text}{list}"));
+        let asked = std::cell::Cell::new(0);
+        let files = folder.files().with_room_check(|bytes| {
+            asked.set(usize::try_from(bytes).unwrap());
+            Ok(())
+        });
+        let report = &mut TlsReport::default();
+        read(&files, &mut FileReport { key: "crl".into(), path: "a.crl".as_ref(), report })
+            .unwrap();
+        assert!((list.len() * 19 / 10..=list.len() * 2).contains(&asked.get()), "{asked:?}");
     }
 
     #[test]

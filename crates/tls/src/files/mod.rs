@@ -71,7 +71,7 @@ impl<'a> TlsFiles<'a> {
         self
     }
 
-    /// Calls `check` with the size of a file of revocation lists that was read and has to be parsed.
+    /// Calls `check` with the size of the PEM sections in a file of revocation lists, before they are parsed.
     /// An error refuses the file.
     #[must_use]
     pub fn with_room_check(mut self, check: impl Fn(u64) -> io::Result<()> + 'a) -> Self {
@@ -81,8 +81,8 @@ impl<'a> TlsFiles<'a> {
 
     /// Whether there is memory to parse this file. Otherwise it counts as unread, so that it is a
     /// change when a later attempt succeeds.
-    fn check_room(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        (self.check_room)(content.len() as u64).inspect_err(|_| {
+    fn check_room(&self, path: &Path, bytes: usize) -> io::Result<()> {
+        (self.check_room)(bytes as u64).inspect_err(|_| {
             self.digests.borrow_mut().insert(path.to_owned(), None);
         })
     }
