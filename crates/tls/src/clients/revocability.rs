@@ -149,7 +149,7 @@ fn report_list_of_later_key(
     {
         let message = format_args!(
             "the list {} is by another key of {}, and has entries that this key's older or empty list lacks; they revoke no certificate \
-             of this key, so have this key go on signing its own list",
+             of this key, so revoke each device with the key that signed it, and have this key go on signing its own list",
             place(later),
             ca.name
         );
@@ -237,6 +237,8 @@ mod tests {
             let warnings = Fixture::new(&[&old, &new], &[own + &new.list(&[7])]).warnings();
             assert_eq!(warnings.contains("another key"), is_warned, "{warnings}");
             assert!(!warnings.contains("an empty one"), "{warnings}");
+            let advises_key = warnings.contains("revoke each device with the key that signed it");
+            assert_eq!(advises_key, warnings.contains("has entries"), "{warnings}");
         }
     }
 
