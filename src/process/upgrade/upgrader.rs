@@ -222,7 +222,8 @@ impl Upgrader {
         others.chain(old_member.map(|member| member.cluster.addr())).collect()
     }
 
-    /// The new process is about to get the cluster's socket. Until this one has joined again, its queries about holds wait.
+    /// Makes queries about holds wait until this process acts under its second name, because the
+    /// new process is about to get the cluster's socket.
     pub(crate) async fn suspend_queries(&self) {
         self.link.wills.membership.suspend();
         // The cluster's task runs on this thread. It sends the queries that are already in its queue.
