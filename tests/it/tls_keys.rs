@@ -11,6 +11,7 @@ use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
+use std::time::Duration;
 
 /// A ping and its answer each count for 35 bytes or more, so these use up at least three keys.
 const PINGS: usize = 2000;
@@ -45,6 +46,10 @@ async fn use_keys_up(
     while client.ping().await.is_ok() {
         answered += 1;
         assert!(answered < PINGS, "not closed at the limit of its key");
+        // The close takes time. On a fast machine, all pings could be answered before it is over.
+        if answered > PINGS / 2 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
     }
     assert!(answered > 400, "closed after {answered} pings");
     drop(client);
