@@ -256,17 +256,19 @@ KINDS = {
     # The binary that `cargo install` makes.
     "installed": Kind(Tidegate, "TIDEGATE_INSTALLED"),
     "floor": Kind(Floor, "LOADGEN"),
-    "haproxy": Kind(Haproxy, "haproxy"),
+    "haproxy": Kind(Haproxy, "HAPROXY"),
+    # A second HAProxy for the TLS handshakes, whose cost depends mostly on the TLS library.
+    "haproxy-b": Kind(Haproxy, "HAPROXY_B"),
     "nginx": Kind(Nginx, "nginx"),
     "envoy": Kind(Envoy, "envoy"),
     # One worker gets the same cores as two, so that only their number differs.
     "tidegate-1": Kind(Tidegate, "TIDEGATE", 1, TWO_CORES),
     "tidegate-2": Kind(Tidegate, "TIDEGATE", 2, TWO_CORES),
-    "haproxy-1": Kind(Haproxy, "haproxy", 1, TWO_CORES),
-    "haproxy-2": Kind(Haproxy, "haproxy", 2, TWO_CORES),
+    "haproxy-1": Kind(Haproxy, "HAPROXY", 1, TWO_CORES),
+    "haproxy-2": Kind(Haproxy, "HAPROXY", 2, TWO_CORES),
 }
 # A run is complete without these.
-OPTIONAL = ("tidegate-b", "envoy")
+OPTIONAL = ("tidegate-b", "haproxy-b", "envoy")
 
 
 def end_in_order(tidegate: Process) -> None:

@@ -43,7 +43,7 @@ def contradictions(results: Results) -> list[str]:
 def _mixed(results: Results) -> Iterator[str]:
     rows = [results.rows[row.name] for row in PUBLISHED]
     if len({row.machine for row in rows}) > 1:
-        yield "the rows are from different machines, or versions of the other proxies"
+        yield "the rows are from different machines"
     for source in dict.fromkeys(kind.source for kind in KINDS.values()):
         if len({binary for row in rows for name, binary in row.binaries.items() if KINDS[name].source == source}) > 1:
             yield f"the rows are from different binaries of {source}"

@@ -68,6 +68,9 @@ LINES = (
     ),
 )
 
+# The lines that the manual also shows for a second HAProxy.
+HANDSHAKES = tuple(line for line in LINES if "haproxy-b" in ROWS[line.row].contenders)
+
 
 def between(title: str, row: str, above: str, below: str) -> Comparison:
     """Compares two contenders by the first figure of a row."""
@@ -91,7 +94,7 @@ def published_ratios() -> list[Comparison]:
     ratios = [
         Comparison(f"{line.row}, {line.figure}: installed / {name}", line.of("installed"), line.of(name))
         for line in LINES
-        for name in OTHERS
+        for name in (*OTHERS, "haproxy-b")
     ]
     return ratios + [dataclasses.replace(one, title=f"{one.title}: {name}") for line in CHANGES for name, one in line.items()]
 

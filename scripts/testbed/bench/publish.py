@@ -4,7 +4,7 @@ from pathlib import Path
 
 from . import storm_tables
 from .contradictions import contradictions
-from .figures import CHANGES, CONTROLS, LINES, OTHERS, PROXIES, Line
+from .figures import CHANGES, CONTROLS, HANDSHAKES, LINES, OTHERS, PROXIES, Line
 from .report import judged, number, table
 from .results import Results
 from .rows import PUBLISHED
@@ -18,7 +18,7 @@ def publish(results: Results, repository: Path) -> list[Path]:
     """Returns the pages. Exits without writing if the results contradict themselves."""
     if found := contradictions(results):
         raise SystemExit("not published:\n" + "\n".join(f"- {one}" for one in found))
-    manual = {"figures": _figures(results), "changes": _changes(results), "run": _run(results)}
+    manual = {"figures": _figures(results), "handshakes": _handshakes(results), "changes": _changes(results), "run": _run(results)}
     readme = repository / "README.md"
     pages = {
         repository / "docs/performance.md": manual | {"impatient": storm_tables.manual_table(results)},
@@ -67,12 +67,21 @@ def _figures(results: Results) -> str:
     return table(["one worker", "tidegate", *(f"/ {OTHERS[name]}" for name in others)], map(cells, LINES))
 
 
+def _handshakes(results: Results) -> str:
+    def cells(line: Line) -> list[str]:
+        return [line.title, *(judged(results.ratio(line.of("installed"), line.of(name))) for name in names)]
+
+    versions = results.versions()
+    names = [name for name in ("haproxy", "haproxy-b") if name in versions]
+    return table(["", *(f"/ {versions[name]}" for name in names)], map(cells, HANDSHAKES))
+
+
 def _ratios(results: Results) -> str:
     def cells(line: Line) -> list[str]:
         return [judged(results.ratio(line.of("installed"), line.of(name)), has_interval=False) for name in others]
 
     others = [name for name in _others(results) if name in PROXIES]
-    head = ["", *(f"compared with {OTHERS[name]}" for name in others)]
+    head = ["", *(results.versions()[name] for name in others)]
     return table(head, [[line.in_readme, *cells(line)] for line in LINES if line.in_readme])
 
 
@@ -87,7 +96,8 @@ def _changes(results: Results) -> str:
 
 def _run(results: Results) -> str:
     rows = [results.rows[row.name] for row in PUBLISHED]
-    return f"Measured {max(row.run for row in rows)[:10]}: {rows[0].machine}.\n"
+    proxies = [results.versions()[name] for name in _others(results) if name in PROXIES]
+    return f"Measured {max(row.run for row in rows)[:10]}: {rows[0].machine}. The other proxies are {', '.join(proxies)}.\n"
 
 
 def _rounds(results: Results) -> str:

@@ -22,6 +22,8 @@ class Measured:
     # By round, contender and name. A contender that has failed is missing in that round.
     rounds: list[dict[str, dict[str, float]]] = dataclasses.field(default_factory=list)
     failures: list[str] = dataclasses.field(default_factory=list)
+    # The name, version and TLS library of each other proxy.
+    versions: dict[str, str] = dataclasses.field(default_factory=dict)
 
 
 class Series(NamedTuple):
@@ -52,6 +54,9 @@ class Results:
         """A run without a PGO build has the binary of `cargo install` in its place."""
         binaries = self.rows[row].binaries
         return binaries.get("tidegate") != binaries.get("installed")
+
+    def versions(self) -> dict[str, str]:
+        return {name: version for row in self.rows.values() for name, version in row.versions.items()}
 
     def values(self, series: Series) -> list[float | None]:
         rounds = self.rows[series.row].rounds if series.row in self.rows else []

@@ -7,7 +7,6 @@ import platform
 import random
 import re
 import statistics
-import subprocess
 import sys
 import time
 from collections.abc import Sequence
@@ -15,7 +14,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from ..process import SetupError
-from . import plan
+from . import plan, versions
 from .contenders import CORES, KINDS
 from .figures import between, published_ratios
 from .lineup import Lineup
@@ -34,7 +33,13 @@ class Run:
         self._groups = {row.group: [one for one in rows if one.group == row.group] for row in rows}
         run, machine = datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"), describe_machine()
         binaries = {name: KINDS[name].fingerprint() for name in {name for row in rows for name in row.contenders}}
-        self.results = Results({row.name: Measured(run, machine, {name: binaries[name] for name in row.contenders}, None) for row in rows})
+        described = {name: versions.describe(name) for name in versions.PROGRAMS if name in binaries}
+        self.results = Results({})
+        for row in rows:
+            own_versions = {name: text for name, text in described.items() if name in row.contenders}
+            self.results.rows[row.name] = Measured(
+                run, machine, {name: binaries[name] for name in row.contenders}, None, versions=own_versions
+            )
 
     def without_pilot(self, rounds: int) -> None:
         for group in [*self._groups] * rounds:
@@ -118,10 +123,4 @@ def shuffled(items: Sequence[Item]) -> list[Item]:
 def describe_machine() -> str:
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     congestion = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
-    parts = [f"{len(CORES)} cores of {model[1] if model else platform.machine()}", f"Linux {platform.release()}", f"TCP {congestion}"]
-    for name, option in (("HAProxy", "-v"), ("NGINX", "-v"), ("Envoy", "--version")):
-        if program := KINDS[name.lower()].program():
-            output = subprocess.run([program, option], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=True).stdout
-            version = re.search(r"[ /](\d+\.\d+\.\d+)", output)
-            parts.append(f"{name} {version[1]}" if version else name)
-    return ", ".join(parts)
+    return f"{len(CORES)} cores of {model[1] if model else platform.machine()}, Linux {platform.release()}, TCP {congestion}"

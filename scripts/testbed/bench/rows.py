@@ -109,6 +109,10 @@ def _impatient(
 def _published() -> list[Row]:
     # With reads this small, the clients are the bottleneck, and the sockets towards them are mostly full.
     large = _load(loads.bulk, "p256", "firmware", connections=8, read=4096)
+
+    def handshakes(name: str, title: str, load: Callable[[Slice], Figures], contenders: Sequence[str]) -> Row:
+        return Row(f"connect-tls-{name}", f"new connection, TLS, {title}", load, (*contenders, "haproxy-b"), CPU, CONNECTS)
+
     return [
         Row("qos1-plain", "message, plain", _messages("plain"), WITH_FLOOR, CPU, CPU_TIME),
         Row("qos1-tls", "message, TLS", _messages("p256"), WITH_CONTROL, CPU, CPU_TIME),
@@ -116,10 +120,10 @@ def _published() -> list[Row]:
         Row("connect-plain", "new connection, plain", _connects("plain", at_once=32), WITH_FLOOR, CPU, CONNECTS),
         Row("connect-plain-empty", "new connection, plain, empty brokers", _connects("plain", at_once=32), WITH_FLOOR, CPU, CPU_TIME),
         Row("connect-plain-paced", "new connection, plain, 200/s", _load(loads.paced_connects, 200), CLASSIC, CPU, CONNECTS, 0.5),
-        Row("connect-tls-p256", "new connection, TLS, P-256", _connects("p256"), WITH_CONTROL, CPU, CONNECTS),
-        Row("connect-tls-resumed", "new connection, TLS, resumed", _connects("p256", "resumed"), WITH_FLOOR, CPU, CONNECTS),
-        Row("connect-tls-rsa", "new connection, TLS, RSA-2048", _connects("rsa", at_once=4), PROXIES, CPU, CONNECTS),
-        Row("connect-tls-mutual", "new connection, TLS, client certificate", _connects("mutual", at_once=8), PROXIES, CPU, CONNECTS),
+        handshakes("p256", "P-256", _connects("p256"), WITH_CONTROL),
+        handshakes("resumed", "resumed", _connects("p256", "resumed"), WITH_FLOOR),
+        handshakes("rsa", "RSA-2048", _connects("rsa", at_once=4), PROXIES),
+        handshakes("mutual", "client certificate", _connects("mutual", at_once=8), PROXIES),
         Row("bulk-tls-down", "bulk to clients, TLS", _load(loads.bulk, "p256", "down"), WITH_CONTROL, PER_GB, CPU_TIME, 0.25, BULK_BUFFERS),
         Row("bulk-tls-large", "bulk to clients, TLS, packets of 256 KiB", large, WITH_FLOOR, PER_GB, CPU_TIME, 0.25, BULK_BUFFERS),
         Row("bulk-tls-slow", "bulk to slow receivers, TLS", loads.downloads, PROXIES, DOWNLOADS, SLOW_RECEIVERS, 1.5, BULK_BUFFERS),

@@ -63,6 +63,9 @@ def stored(folder: Path) -> Results:
 
 def chosen_rows(args: argparse.Namespace) -> list[Row]:
     """Returns the rows, each with only the contenders that take part."""
+    for kind in KINDS.values():
+        if kind.source.isupper() and os.environ.get(kind.source) and not kind.program():
+            sys.exit(f"{kind.source} is no program: {os.environ[kind.source]}")
     present = [name for name, kind in KINDS.items() if kind.program()]
     names = args.contenders.split(",") if args.contenders else present
     if unknown := [name for name in names if name not in present]:
@@ -80,7 +83,10 @@ def measure(args: argparse.Namespace) -> None:
     with tempfile.TemporaryDirectory(prefix="tidegate-bench-") as name:
         folder = Path(name)
         folder.chmod(0o755)
-        run = Run(rows, folder)
+        try:
+            run = Run(rows, folder)
+        except SetupError as error:
+            sys.exit(str(error))
         files.make_secrets(folder)
         files.make_denied(folder)
         try:

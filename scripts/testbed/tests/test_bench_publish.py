@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ..bench import agreement, report, storm_tables
+from ..bench import agreement, report, storm_tables, versions
 from ..bench.contenders import KINDS
 from ..bench.contradictions import contradictions
 from ..bench.publish import publish
@@ -26,7 +26,8 @@ COSTS = {
     "connect-tls-mutual": 700,
 }
 COSTS |= {"idle-plain": 700, "idle-tls": 4400}
-FACTORS = {"floor": 0.95, "haproxy": 2, "envoy": 1.4}
+FACTORS = {"floor": 0.95, "haproxy": 2, "haproxy-b": 4, "envoy": 1.4}
+VERSIONS = {"haproxy": "HAProxy 3 with A", "haproxy-b": "HAProxy 2 with B", "nginx": "NGINX 1 with B", "envoy": "Envoy 1 with C"}
 
 
 def generated(seed: int = 1) -> Results:
@@ -41,6 +42,7 @@ def generated(seed: int = 1) -> Results:
         binaries = {name: KINDS[name].source for name in row.contenders if name != "tidegate-b"}
         rounds = [{name: figures(name) for name in binaries} for _ in range(row.group.rounds or 20)]
         rows[row.name] = Measured("2026-01-02T03:04:05", "2 cores", binaries, row.group.rounds or 90, rounds)
+        rows[row.name].versions = {name: text for name, text in VERSIONS.items() if name in binaries}
     return Results(rows)
 
 
@@ -115,7 +117,55 @@ def test_a_run_without_envoy_has_no_column_for_it(repository: Path) -> None:
     results = generated()
     for row in results.rows.values():
         row.binaries.pop("envoy", None)
-    assert all(" Envoy |" not in page.read_text() for page in publish(results, repository))
+    assert not any(re.search(r" Envoy( 1 with C)? \|", page.read_text()) for page in publish(results, repository))
+
+
+def test_the_readme_names_each_opponent_and_only_the_manual_has_the_second_haproxy(repository: Path) -> None:
+    readme, page, _ = (repository / name for name in PAGES)
+    results = generated()
+    publish(results, repository)
+    assert "|  | HAProxy 3 with A | NGINX 1 with B | Envoy 1 with C |\n" in readme.read_text()
+    assert "|  | / HAProxy 3 with A | / HAProxy 2 with B |\n" in page.read_text()
+    assert re.search(r"\n\| the same, resumed \| 0\.[45]\d \S+ \| 0\.2\d \S+ \|\n", page.read_text())
+
+    for row in results.rows.values():
+        row.binaries.pop("haproxy-b", None)
+        row.versions.pop("haproxy-b", None)
+    publish(results, repository)
+    assert "|  | / HAProxy 3 with A |\n" in page.read_text()
+
+
+@pytest.mark.parametrize(
+    ("name", "output", "expected"),
+    [
+        (
+            "HAProxy",
+            (
+                "HAProxy version 2.6.12-1+deb12u2\nBuilt with OpenSSL version : OpenSSL 3.0.9 30 May\n"
+                "Running on OpenSSL version : OpenSSL 3.0.17 1 Jul\nOpenSSL library supports SNI : yes\n"
+            ),
+            "HAProxy 2.6.12 with OpenSSL 3.0.17",
+        ),
+        (
+            "HAProxy",
+            (
+                "HAProxy version 3.4.0 2026/06/03\nBuilt with SSL library version : OpenSSL 1.1.1 (compatible; AWS-LC 5.5.0)\n"
+                "Running on SSL library version : AWS-LC 5.5.0\n"
+            ),
+            "HAProxy 3.4.0 with AWS-LC 5.5.0",
+        ),
+        (
+            "NGINX",
+            "nginx version: nginx/1.22.1\nbuilt with OpenSSL 3.0.8 7 Feb 2023 (running with OpenSSL 3.0.17 1 Jul 2025)\n",
+            "NGINX 1.22.1 with OpenSSL 3.0.17",
+        ),
+        ("Envoy", "\nenvoy  version: 0a1b2c/1.40.2/Clean/RELEASE/BoringSSL\n", "Envoy 1.40.2 with BoringSSL"),
+        ("HAProxy", "HAProxy version 3.4.0\nFeature list : -OPENSSL\n", None),
+        ("HAProxy", "nginx version: nginx/1.22.1\nbuilt with OpenSSL 3.0.8\n", None),
+    ],
+)
+def test_a_proxy_is_named_with_the_tls_library_that_it_has_loaded(name: str, output: str, expected: str | None) -> None:
+    assert versions.parse(name, output) == expected
 
 
 def test_a_target_is_missed_if_it_is_exceeded_or_not_measured() -> None:

@@ -36,6 +36,7 @@ def test_a_complete_run_takes_under_42_minutes_and_discards_its_pilot(slowdown: 
     monkeypatch.setattr(rounds, "time", SimpleNamespace(monotonic=lambda: clock.now))
     monkeypatch.setattr(rounds, "Lineup", lineup)
     monkeypatch.setattr(rounds, "describe_machine", lambda: "simulated")
+    monkeypatch.setattr(rounds.versions, "describe", str)
     monkeypatch.setattr(Kind, "fingerprint", lambda kind: kind.source)
     run = rounds.Run([simulated(row) for row in PUBLISHED], Path())
     run.with_pilot(None)
