@@ -288,7 +288,7 @@ fn no_promise_is_broken() {
         }
     }
     println!("seeds {:?}: in how many, and how often: {reached:?}", seeds.range());
-    seeds.assert_no_new_failure(&failed, 0.0);
+    seeds.assert_no_new_failure(&failed);
     let rare = [
         Finding::Released,
         Finding::ReleasedByTopic,

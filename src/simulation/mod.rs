@@ -29,6 +29,7 @@ mod network;
 mod plain;
 mod process;
 mod scale;
+#[path = "../../tests/support/seeds.rs"]
 mod seeds;
 mod splits;
 mod starts;

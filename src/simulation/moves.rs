@@ -114,5 +114,5 @@ fn no_fleet_is_left_behind_by_an_automatic_move() {
     for (seed, count) in &left {
         println!("seed {seed}: {count} devices are left in {:?}", Scenario::generate(*seed));
     }
-    seeds.assert_no_new_failure(&left.into_keys().collect(), 0.0);
+    seeds.assert_no_new_failure(&left.into_keys().collect());
 }

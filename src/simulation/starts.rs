@@ -158,5 +158,5 @@ fn no_start_of_a_broker_turns_clients_away() {
     for (seed, result) in &failed {
         println!("seed {seed}: {result:?} in {:?}", Scenario::generate(*seed));
     }
-    seeds.assert_no_new_failure(&failed.into_keys().collect(), 0.0);
+    seeds.assert_no_new_failure(&failed.into_keys().collect());
 }

@@ -9,7 +9,7 @@ mod scenario;
 
 use super::devices::Device;
 use super::logins::{Conduct, Refusal};
-use super::seeds::Seeds;
+use super::seeds::{Seeds, Selection};
 use super::threads::{Ms, sleep_ms};
 use super::world::Setup;
 use invariants::{INVARIANTS, Verdict};
@@ -107,7 +107,7 @@ fn one_denied_client_does_not_keep_the_fleet_at_the_fallback() {
 fn no_failover_does_harm_in_any_kind_of_pool() {
     let seeds = Seeds::of("no_failover", SEEDS);
     let all = seeds.play(judge);
-    let is_replay = matches!(seeds, Seeds::Replay(_));
+    let is_replay = seeds.selection == Selection::Replay;
     let mut failed = BTreeSet::new();
     for (index, (name, _)) in INVARIANTS.iter().enumerate() {
         let held = all.values().filter(|one| one.verdicts[index] == Verdict::Held).count();
@@ -131,5 +131,5 @@ fn no_failover_does_harm_in_any_kind_of_pool() {
         digest(digests)
     );
     assert!(is_replay || all.len() < 100 || fallbacks > 0, "the fallback never starts");
-    seeds.assert_no_new_failure(&failed, 0.0);
+    seeds.assert_no_new_failure(&failed);
 }

@@ -10,7 +10,7 @@ mod spread;
 
 use super::devices::Device;
 use super::logins::{Conduct, NOT_AUTHORIZED, Refusal, is_over_quota};
-use super::seeds::Seeds;
+use super::seeds::{Seeds, Selection, play_on_all_cores};
 use super::threads::{Ms, sleep_ms};
 use super::world::{Balancer, Setup};
 use comparison::{Comparison, Measure};
@@ -22,9 +22,6 @@ use strum::IntoEnumIterator as _;
 
 const SEEDS: u64 = 60;
 
-/// The share of fresh seeds that fail. Lower it when a rule is corrected, and never raise it.
-const KNOWN_SHARE: f64 = 0.04;
-
 /// Settings that each turn a rule off. A replay tries them, to show the cause of a failure.
 const REMEDIES: [&str; 3] =
     ["outlier.enabled = false", "outlier.degrade = false", "attempts_max = 1"];
@@ -34,16 +31,16 @@ fn no_conduct_of_brokers_is_worse_than_behind_plain_proxies() {
     let seeds = Seeds::of("no_conduct", SEEDS);
     let all = seeds.play(|seed| Comparison::of(&Scenario::generate(seed), Balancer::Tier));
     let failed = report(&seeds, &all);
-    if let Seeds::Replay(seed) = seeds
-        && !failed.is_empty()
+    if let Some(&seed) = failed.first()
+        && seeds.selection == Selection::Replay
     {
         let remedy = REMEDIES
             .iter()
             .find(|settings| faults_with(Scenario::generate(seed), settings).is_empty());
         println!("of {REMEDIES:?}, the first with which it passes: {remedy:?}");
     }
-    seeds.assert_no_new_failure(&failed, KNOWN_SHARE);
-    if matches!(seeds, Seeds::Fixed { .. }) {
+    seeds.assert_no_new_failure(&failed);
+    if seeds.selection == Selection::Fixed {
         let examples = Scenario::examples().map(|example| Comparison::of(&example, Balancer::Tier));
         for example in &examples {
             assert!(example.faults.is_empty(), "{example:?}");
@@ -59,7 +56,7 @@ fn no_conduct_of_brokers_is_worse_than_behind_plain_proxies() {
 fn report(seeds: &Seeds, all: &BTreeMap<u64, Comparison>) -> BTreeSet<u64> {
     let failed: BTreeSet<_> =
         all.keys().copied().filter(|seed| !all[seed].faults.is_empty()).collect();
-    for seed in failed.iter().filter(|seed| !seeds.is_known_to_fail(**seed)) {
+    for seed in failed.iter().filter(|seed| !seeds.known.contains(seed)) {
         let Comparison { faults, outcome, .. } = &all[seed];
         println!("seed {seed}: {faults:?}\n  {:?}\n  {outcome:?}", Scenario::generate(*seed));
     }
@@ -110,15 +107,16 @@ fn faults_with(mut scenario: Scenario, pool_settings: &str) -> BTreeMap<Measure,
 
 #[test]
 fn the_judge_passes_plain_proxies() {
-    let seeds = Seeds::of("the_judge", 30);
+    let seeds = Seeds::of("the_judge_passes", 30);
     let all = seeds.play(|seed| Comparison::of(&Scenario::generate(seed), Balancer::Plain));
-    seeds.assert_no_new_failure(&report(&seeds, &all), 1.0 / 500.0);
+    seeds.assert_no_new_failure(&report(&seeds, &all));
 }
 
 #[test]
 fn the_judge_fails_proxies_that_favour_one_broker() {
-    let all = Seeds::Fresh(0..60)
-        .play(|seed| Comparison::of(&Scenario::generate(seed), Balancer::Skewed(30)));
+    let all = play_on_all_cores(0..60, |seed| {
+        Comparison::of(&Scenario::generate(seed), Balancer::Skewed(30))
+    });
     // Among two or three brokers, 30 % are less than a fair share, and the other clients make up for them.
     let of_five = all.iter().filter(|(seed, _)| Scenario::generate(**seed).setup.brokers == 5);
     let has_failed = tally(of_five.map(|(_, one)| !one.faults.is_empty()));

@@ -196,8 +196,7 @@ fn random_faults_break_no_invariant() {
             }
             Err(cause) => {
                 println!("{log}");
-                println!("seed {seed} failed; replay it with:");
-                println!("TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 random_faults");
+                println!("to replay: TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 random_faults");
                 resume_unwind(cause);
             }
         }

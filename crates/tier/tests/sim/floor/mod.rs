@@ -8,24 +8,16 @@ mod networks;
 mod references;
 mod scenario;
 
-use crate::fuzz::seeds;
+use crate::seeds::Seeds;
 use crate::world::{Behaviour, Setup, World};
 use references::References;
 use scenario::{Group, Instances, Paths, Scenario, Start, Step};
-use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Range;
 use std::time::Duration;
 use tidegate_tier::balance::Eligibility;
 use tidegate_tier::balance::excess::{EndpointLoad, excess, own_part};
 
 const SEEDS: u64 = 80;
-
-/// With late news, no rule holds the bound for every seed: see docs/contributors/testing.md. One of so many may miss it.
-const SEEDS_PER_LATE_MISS: u64 = 400;
-
-/// One of this many seeds may miss the bound by more than [`References::head_start`].
-const SEEDS_PER_PLAIN_MISS: u64 = 1000;
 
 /// A client waits this long for news at most, so after such a pause all have a broker.
 const NEWS_WAIT: Duration = Duration::from_millis(20);
@@ -321,13 +313,21 @@ fn explain(generate: fn(u64) -> Scenario, failed: &[u64], misses: fn(&Outcome) -
     let first_miss = |scenario: &Scenario| Run::play(scenario).into_iter().find(misses);
     let small = generate(failed[0]).shrink(|scenario| first_miss(scenario).is_some());
     format!(
-        "{} seeds fail: {:?}\nThe first one, made smaller:\n{small}{}\
-         Replay it: TIDEGATE_SIM_SEED={} scripts/sim.sh 1 floor",
+        "{} seeds fail: {:?}\nThe first one, made smaller:\n{small}{}",
         failed.len(),
         &failed[..failed.len().min(20)],
         first_miss(&small).expect("it still fails"),
-        failed[0],
     )
+}
+
+/// With late news, no rule holds the bound for every seed: see docs/contributors/design.md.
+#[expect(clippy::print_stdout, reason = "the report of a test")]
+fn assert_only_listed_seeds_miss(seeds: &Seeds, generate: fn(u64) -> Scenario, failed: Vec<u64>) {
+    let new: Vec<_> = failed.iter().copied().filter(|seed| !seeds.known.contains(seed)).collect();
+    if !new.is_empty() {
+        println!("{}", explain(generate, &new, Outcome::fails));
+    }
+    seeds.assert_no_new_failure(&failed.into_iter().collect());
 }
 
 /// The pauses with prompt news, or those with late news.
@@ -372,45 +372,27 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Plays on several threads, because this test takes longer than all others together.
-fn play_all(generate: fn(u64) -> Scenario, seeds: Range<u64>) -> BTreeMap<u64, Vec<Outcome>> {
-    const THREADS: usize = 8;
-    let play_part = |first: usize| -> Vec<_> {
-        let part = seeds.clone().skip(first).step_by(THREADS);
-        part.map(|seed| (seed, Run::play(&generate(seed)))).collect()
-    };
-    std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            (0..THREADS).map(|first| scope.spawn(move || play_part(first))).collect();
-        threads.into_iter().flat_map(|thread| thread.join().expect("a seed has failed")).collect()
-    })
-}
-
 #[test]
 fn no_arrivals_leave_the_brokers_less_level_than_the_references() {
     let (mut prompt, mut late) = (Tally::default(), Tally::default());
-    let seeds = seeds(SEEDS);
-    for (seed, outcomes) in play_all(Scenario::generate, seeds.clone()) {
+    let seeds = Seeds::of("no_arrivals", SEEDS);
+    for (seed, outcomes) in seeds.play(|seed| Run::play(&Scenario::generate(seed))) {
         for outcome in outcomes {
             if outcome.is_prompt { &mut prompt } else { &mut late }.add(seed, outcome);
         }
     }
     print!("F  prompt news: {prompt}F  late news: {late}");
+    for seed in &prompt.failed {
+        println!("to replay: TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 no_arrivals");
+    }
     let is_prompt_miss = |outcome: &Outcome| outcome.is_prompt && outcome.fails();
     assert!(
         prompt.failed.is_empty(),
         "{}",
         explain(Scenario::generate, &prompt.failed, is_prompt_miss)
     );
-    let count = seeds.end - seeds.start;
-    let is_rare = late.failed.len() as u64 <= count / SEEDS_PER_LATE_MISS;
-    assert!(is_rare, "{}", explain(Scenario::generate, &late.failed, Outcome::fails));
-    let is_rare = late.beyond_head_start.len() as u64 <= count / SEEDS_PER_PLAIN_MISS;
-    assert!(
-        is_rare,
-        "{}",
-        explain(Scenario::generate, &late.beyond_head_start, Outcome::fails_beyond_head_start)
-    );
+    assert_only_listed_seeds_miss(&seeds, Scenario::generate, late.failed);
+    let count = seeds.range().count() as u64;
     let pauses = u64::from(prompt.pauses.min(late.pauses));
     assert!(count < SEEDS || pauses > count.min(80) * 5 / 8, "both kinds were played");
 }

@@ -1,19 +1,18 @@
 //! Tests: the floor with a distant instance, with broken paths, and beside an older release.
 
 use super::scenario::{Instances, Paths, Scenario, Start, Step};
-use super::{Outcome, Run, SEEDS, Tally, broker_comes_back, explain, play_all};
+use super::{Run, SEEDS, Tally, assert_only_listed_seeds_miss, broker_comes_back};
 use crate::fuzz::seeds;
 use crate::instance::name;
+use crate::seeds::Seeds;
 use crate::world::{Setup, World};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The share of the seeds that miss the bound. Lower it when a rule is corrected, and never raise it.
-const KNOWN_SHARE: f64 = 0.026;
-
 #[test]
 fn a_flaw_of_the_network_seldom_leaves_the_brokers_less_level_than_independent_proxies() {
-    let all = play_all(Scenario::generate_with_flaw, seeds(SEEDS));
+    let seeds = Seeds::of("a_flaw", SEEDS);
+    let all = seeds.play(|seed| Run::play(&Scenario::generate_with_flaw(seed)));
     let mut by_kind = BTreeMap::<&str, Tally>::new();
     for (seed, outcomes) in &all {
         let Scenario { paths, older, .. } = Scenario::generate_with_flaw(*seed);
@@ -27,10 +26,7 @@ fn a_flaw_of_the_network_seldom_leaves_the_brokers_less_level_than_independent_p
     }
     let failed: Vec<_> = by_kind.into_values().flat_map(|tally| tally.failed).collect();
     println!("F  {} of {} seeds miss the bound", failed.len(), all.len());
-    // Three standard deviations, so that chance alone fails one run in several hundred.
-    let expected = all.len() as f64 * KNOWN_SHARE;
-    let is_rare = failed.len() as f64 <= expected + 3.0 * expected.sqrt();
-    assert!(is_rare, "{}", explain(Scenario::generate_with_flaw, &failed, Outcome::fails));
+    assert_only_listed_seeds_miss(&seeds, Scenario::generate_with_flaw, failed);
 }
 
 /// The brokers have 0, 300 and 300 clients, and the third instance is far away. 300 clients come to the first one, and then `later` ones to

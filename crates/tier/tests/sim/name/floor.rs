@@ -374,7 +374,8 @@ fn the_name_is_no_worse_than_static_records() {
         if let Some(alone) = Exception::ALL.iter().find(|one| fault_with(&[**one]).is_none()) {
             *needed.entry(format!("{alone:?}")).or_default() += 1;
         } else if let Some(fault) = fault_with(&Exception::ALL) {
-            faults.push(format!("{fault}\n{scenario:?}"));
+            let replay = format!("TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 name::floor");
+            faults.push(format!("{fault}\n{scenario:?}\nto replay: {replay}"));
         } else {
             *needed.entry("several".to_owned()).or_default() += 1;
         }
@@ -385,9 +386,5 @@ fn the_name_is_no_worse_than_static_records() {
     for fault in &faults {
         println!("{fault}");
     }
-    assert!(
-        faults.is_empty(),
-        "{} seeds are worse. Replay one: TIDEGATE_SIM_SEED=N scripts/sim.sh 1 name::floor",
-        faults.len()
-    );
+    assert!(faults.is_empty(), "{} seeds are worse", faults.len());
 }
