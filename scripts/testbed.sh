@@ -63,7 +63,8 @@ command_acme() {
 #   testbed.sh bench --quick               one round, as a smoke test. Set TIDEGATE, or the builds take half an hour
 #   testbed.sh bench --agree ONE OTHER     compares the results in two folders
 #   testbed.sh bench --publish             writes the results into the manual and README.md, unless they contradict themselves
-# Envoy takes part if it is on the PATH.
+# Envoy takes part if it is on the PATH. HAPROXY is the path of any HAProxy, by default the one on the PATH. HAPROXY_B is a second one, which
+# takes part in the TLS handshakes only.
 # TIDEGATE is the binary to measure, by default the guided build of this checkout, as it ships. TIDEGATE_INSTALLED is what `cargo install`
 # makes, and is built with it. TIDEGATE_B is a second binary to compare it with: --contenders tidegate,tidegate-b. Results are stored per row
 # in --out (target/bench). A run replaces only the rows that it measures; table.md and results.json contain all rows.
@@ -71,6 +72,7 @@ command_bench() {
     # These options measure nothing, so they need no build.
     case " $* " in *" --publish "* | *" --list "* | *" --agree "* | *" --help "*) exec python3 -m testbed.bench.run "$@" ;; esac
     need nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" strace=strace
+    export HAPROXY=${HAPROXY:-haproxy}
     if [ -z "${LOADGEN:-}" ]; then
         # It contains the floor, which gets the same optimisations as tidegate, except for the guidance.
         (cd "$scripts_dir/.." && cargo build --profile dist --locked --quiet --example loadgen)
@@ -366,13 +368,12 @@ command_ports() {
 #
 #   testbed.sh problems COMMAND
 #
-#   healthy [SECONDS]     upgrades, reloads, `empty` and `level` for an hour; fails on any problem
-#   everyday [SECONDS]    scaling, rolling restarts and wrong passwords for an hour; fails on any problem but a hint at refused clients
+#   everyday [SECONDS]    upgrades, reloads, moves, scaling, restarts and wrong passwords for an hour; fails on a false alarm
 #   incidents [NAME]...   sixteen incidents; fails unless the worst cause comes first, and is gone within 30 s of its repair
 #   screenshot [FILE]     writes docs/status-page.png
 command_problems() {
     case ${1:-} in
-        healthy | everyday) ;;
+        everyday) ;;
         incidents | screenshot)
             need "${BROWSER_PACKAGES[@]}" mosquitto_sub=mosquitto-clients
             need_python

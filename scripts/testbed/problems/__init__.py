@@ -2,8 +2,7 @@
 
 scene       three instances with default settings, three mosquittos, and clients
 dns         the name server of a scene that discovers its brokers
-healthy     a long time of upgrades, reloads, `empty` and `level`, without a problem at any moment
-everyday    scaling, rolling restarts and wrong passwords in a quiet tier, without a warning about a broker or an instance
+everyday    a day of upgrades, reloads, moves, scaling, rolling restarts and wrong passwords, without a false alarm
 catalogue   incidents, and the words that must name them
 incidents   reads each of them on the status page and in `tidegate top`
 screenshot  the picture in the README

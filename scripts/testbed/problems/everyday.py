@@ -1,16 +1,19 @@
-"""Operates a healthy, quiet tier that has wrong passwords and port scans. It passes if no problem ever blames a broker or an instance.
+"""Operates a healthy tier, and asks its instances for problems all the time. It passes if none of them is a false alarm.
 
-Each round has a scale-out by DNS, a drained scale-in, a rolling restart of the brokers, a certificate renewal, an upgrade of all instances
-and their rolling restart. Hints at the refused clients are right here, and are only counted. Every other problem fails the test.
+The day begins busy, with clients that come and go during an upgrade, a reload, `empty`, `level` and a restart. Every problem is false then.
+After that the tier is quiet, and has wrong passwords and port scans, so hints at the refused clients are right. Each quiet round has a scale-out
+by DNS, a drained scale-in, a rolling restart of the brokers, a certificate renewal, an upgrade of all instances and their rolling restart.
 """
 
 import argparse
 import asyncio
+import collections
 import contextlib
 import itertools
 import ssl
 import sys
 import time
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from ..connection import Connection, Refused
@@ -19,9 +22,12 @@ from ..mqtt import Connect
 from ..process import SetupError, until_ready
 from ..runs import run_all
 from ..stream import Transport, open_stream
-from .healthy import ROUND_S, Watch
 from .scene import POOL, STEADY_CLIENTS, Scene
 
+POLL_INTERVAL_S = 0.3
+ROUND_S = 600
+# After each step of the busy time, for problems that take a while to appear.
+BUSY_PAUSE_S = 60
 PASSWORD = "right"
 RETIRED_DEVICES, RETRY_INTERVAL_S = 8, 10
 TYPING_ERRORS, TYPING_INTERVAL_S = 6, 45
@@ -32,8 +38,37 @@ GOOD_LOGIN_INTERVAL_S = 70
 FORGOTTEN_INTERVAL_S = 0.5
 # They fill the fourth broker, so that the other three get only wrong passwords.
 NEW_DEVICES = STEADY_CLIENTS // 3
-# The level and the cause of the problems that are right.
-HINTS = {("warn", "clients_refused")}
+# The level and the cause of the problem that is right while clients are refused.
+HINT = ("warn", "clients_refused")
+
+
+class Watch:
+    """Asks the instances in turn. One that restarts cannot be asked."""
+
+    def __init__(self, scene: Scene) -> None:
+        self.answers = 0
+        self.false_alarms = 0
+        self.expects_hints = False
+        self.found: collections.Counter[str] = collections.Counter()
+        self._scene, self._start = scene, time.monotonic()
+
+    def log(self, text: str) -> None:
+        print(f"{time.monotonic() - self._start:6.0f} s  {text}")
+
+    async def run(self) -> None:
+        for index in itertools.cycle(range(len(self._scene.instances))):
+            await asyncio.sleep(POLL_INTERVAL_S)
+            try:
+                problems = await self._scene.problems(index)
+            except OSError:
+                continue
+            self.answers += 1
+            for problem in problems:
+                key = f"{problem['level']}: {problem['text']}"
+                if key not in self.found:
+                    self.log(f"PROBLEM: {problem}")
+                self.found[key] += 1
+                self.false_alarms += not (self.expects_hints and (problem["level"], problem["cause"]) == HINT)
 
 
 class Strangers:
@@ -98,22 +133,55 @@ async def log_in_rarely(scene: Scene) -> None:
 class Operator:
     """The tasks of a day, done as the guide describes them."""
 
-    def __init__(self, scene: Scene) -> None:
-        self._scene = scene
+    def __init__(self, scene: Scene, watch: Watch) -> None:
+        self._scene, self._watch = scene, watch
         self._command = scene.instances[0].command
         # The index of the oldest broker in service.
         self._oldest = 0
         self._new_devices: list[asyncio.Task[None]] = []
 
-    async def play_round(self, watch: Watch, until: float) -> None:
+    async def play_busy_time(self) -> None:
+        for step in (self.upgrade, self.reload, self.empty_and_level, self.restart_instance):
+            await self._play(step)
+            await asyncio.sleep(BUSY_PAUSE_S)
+
+    async def play_round(self, until: float) -> None:
         """Lasts until this time if the steps are fast enough. It is quiet before, between and after them."""
         steps = (self.scale_out, self.scale_in, self.restart_brokers, self.renew_certificate, self.upgrade, self.restart_instances)
         for done, step in enumerate(steps):
             await asyncio.sleep(max(1.0, (until - time.monotonic()) / (len(steps) + 1 - done)))
-            await step()
-            await self._scene.all_connected()
-            watch.log(f"{step.__name__}; {watch.answers} answers so far, {false_alarms(watch)} false alarms")
+            await self._play(step)
         await asyncio.sleep(until - time.monotonic())
+
+    async def _play(self, step: Callable[[], Awaitable[None]]) -> None:
+        await step()
+        await self._scene.all_connected()
+        self._watch.log(f"{step.__name__}; {self._watch.answers} answers so far, {self._watch.false_alarms} false alarms")
+
+    async def reload(self) -> None:
+        # This changes the fingerprint of the pools, so the instances differ for a moment.
+        self._scene.pool_settings = "max_connections = 1000"
+        for index in range(len(self._scene.instances)):
+            self._scene.write_config(index)
+        for instance in self._scene.instances:
+            await asyncio.sleep(1)
+            await instance.command("reload")
+
+    async def empty_and_level(self) -> None:
+        async def has_levelled() -> bool:
+            try:
+                await self._command("level", POOL)
+            except SetupError:
+                return False
+            return True
+
+        await self._command("empty", self._scene.address(0))
+        await asyncio.sleep(BUSY_PAUSE_S)
+        await self._command("undrain", self._scene.address(0))
+        await until_ready("the pool can be levelled", has_levelled)
+
+    async def restart_instance(self) -> None:
+        await self._scene.restart(1)
 
     async def scale_out(self) -> None:
         await self._scene.add_broker()
@@ -180,35 +248,35 @@ class Operator:
             await until_ready(f"{instance.name} has the brokers {wanted}", lambda: agrees(instance))
 
 
-def false_alarms(watch: Watch) -> int:
-    return sum(count for kind, count in watch.kinds.items() if kind not in HINTS)
-
-
 async def everyday(seconds: int, folder: Path) -> bool:
-    scene = Scene(folder, password=PASSWORD, visitors=0, has_dns=True)
-    operator = Operator(scene)
+    scene = Scene(folder, password=PASSWORD, has_dns=True)
     async with scene.running():
-        watch, strangers, start = Watch(scene), Strangers(scene), time.monotonic()
-        tasks = [scene.spawn(watch.run()), scene.spawn(log_in_rarely(scene)), *strangers.start()]
+        watch, strangers, began = Watch(scene), Strangers(scene), time.monotonic()
+        operator, tasks = Operator(scene, watch), [scene.spawn(watch.run())]
+        await operator.play_busy_time()
+        for visitor in scene.visitors:
+            visitor.cancel()
+        watch.expects_hints, start = True, time.monotonic()
+        tasks += [scene.spawn(log_in_rarely(scene)), *strangers.start()]
         rounds = max(1, seconds // ROUND_S)
         for number in range(rounds):
-            await operator.play_round(watch, start + seconds * (number + 1) / rounds)
+            await operator.play_round(start + seconds * (number + 1) / rounds)
         for task in tasks:
             if task.done():
                 task.result()
-        elapsed = time.monotonic() - start
+        elapsed, quiet_s = time.monotonic() - began, time.monotonic() - start
     print(f"{elapsed:.0f} s, {rounds} rounds, {scene.connects} connects, {strangers.refusals} refused logins, {watch.answers} answers")
-    print(f"{false_alarms(watch)} false alarms and {watch.found.total() - false_alarms(watch)} hints in them")
-    if watch.answers < elapsed / 2 or strangers.refusals < elapsed / 2:
+    print(f"{watch.false_alarms} false alarms and {watch.found.total() - watch.false_alarms} hints in them")
+    if watch.answers < elapsed / 2 or strangers.refusals < quiet_s / 2:
         raise SetupError("the instances were asked too rarely, or refused too few logins")
-    return not false_alarms(watch)
+    return not watch.false_alarms
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/testbed.sh problems everyday", description=__doc__)
-    parser.add_argument("seconds", nargs="?", type=int, default=3600, help="at least; default: 3600")
+    parser.add_argument("seconds", nargs="?", type=int, default=3600, help="of the quiet time, at least; default: 3600")
     seconds = parser.parse_args().seconds
-    return run_all(everyday, [seconds], jobs=1, timeout_s=seconds + 600)
+    return run_all(everyday, [seconds], jobs=1, timeout_s=seconds + 900)
 
 
 if __name__ == "__main__":

@@ -24,9 +24,9 @@ CONNACK_TIMEOUT_S = 30.0
 
 
 class Scene:
-    def __init__(self, folder: Path, password: str | None = None, visitors: int = VISITORS, *, has_dns: bool = False) -> None:
+    def __init__(self, folder: Path, password: str | None = None, *, has_dns: bool = False) -> None:
         """With a `password`, the brokers refuse all clients that lack it. With `has_dns`, the instances discover the brokers."""
-        self.folder, self._password, self._visitors = folder, password, visitors
+        self.folder, self._password = folder, password
         self._has_dns = has_dns
         self.name_server = dns.NameServer(folder)
         self._broker_settings = ["allow_anonymous false", f"password_file {folder / 'passwords'}"] if password else []
@@ -36,6 +36,7 @@ class Scene:
         # Further lines of the pool's table, for the next configuration that is written.
         self.pool_settings = ""
         self.connects = 0
+        self.visitors: list[asyncio.Task[None]] = []
         self._connected: set[str] = set()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -54,8 +55,7 @@ class Scene:
             for number in range(STEADY_CLIENTS):
                 self.spawn(self.stay(f"meter-{number}", number, Transport.TLS if number % 2 else Transport.TCP))
                 await asyncio.sleep(0.02)
-            for number in range(self._visitors):
-                self.spawn(self._visit(number))
+            self.visitors = [self.spawn(self._visit(number)) for number in range(VISITORS)]
             await self.all_connected()
             yield
         finally:
