@@ -227,7 +227,7 @@ def main() -> int:
     seeds = [seed for seeds in options.seeds for seed in seeds]
     rounds = [Round(seed, closes[(seed * count + turn) % len(closes)]) for seed in seeds for turn in range(count)]
     if not options.print:
-        return run_all(play, rounds, options.jobs, timeout_s=180)
+        return run_all(play, rounds, options.jobs, timeout_s=180, replay=lambda one: f"compare closes {one.seed} --only {one.close}")
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     for round_ in rounds:
         layout, kinds = round_.generate()

@@ -103,10 +103,13 @@ def main() -> int:
         print("\n\n".join(f"{title}: {script}" for title, script in map(titled_script, cases)))
         return 0
 
+    def replay(case: int | str) -> str:
+        return f"compare {case} --seconds {options.seconds:g}{' --control' * options.control}"
+
     async def run(case: int | str, folder: Path) -> bool:
         return await compare(*titled_script(case), options.control, folder)
 
-    return run_all(run, cases, options.jobs, timeout_s=240 + 4 * options.seconds)
+    return run_all(run, cases, options.jobs, timeout_s=240 + 4 * options.seconds, replay=replay)
 
 
 if __name__ == "__main__":

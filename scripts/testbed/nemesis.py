@@ -163,7 +163,7 @@ def main() -> int:
         finally:
             (folder / "clients.log").write_text(str(site.ledger))
 
-    return run_all(run, [options.seed], jobs=1, timeout_s=options.seconds + 600)
+    return run_all(run, [options.seed], jobs=1, timeout_s=options.seconds + 600, replay=lambda _: " ".join(["soak", *sys.argv[1:]]))
 
 
 if __name__ == "__main__":

@@ -51,8 +51,16 @@ def has_own_namespace() -> bool:
     return os.environ.get(NAMESPACE_VARIABLE) == "yes"
 
 
-def run_all(run: Run[Case], cases: Sequence[Case], jobs: int, timeout_s: float) -> Verdict:
-    """Starts this program again for each case. There, the same call carries out that one run."""
+def print_replay(arguments: str) -> None:
+    """Prints the command that plays a failing seed alone. The search reads this line, and runs the command with the last release."""
+    print(f"to replay: scripts/testbed.sh {arguments}", flush=True)
+
+
+def run_all(run: Run[Case], cases: Sequence[Case], jobs: int, timeout_s: float, replay: Callable[[Case], str] | None = None) -> Verdict:
+    """Starts this program again for each case. There, the same call carries out that one run.
+
+    `replay` returns the arguments of scripts/testbed.sh that play one case.
+    """
     if own_index := os.environ.get(RUN_VARIABLE):
         return _run_here(run, cases[int(own_index)], timeout_s)
     # The children end with this process, and clean up by themselves.
@@ -78,6 +86,8 @@ def run_all(run: Run[Case], cases: Sequence[Case], jobs: int, timeout_s: float) 
     for verdict, label in ((Verdict.FAILED, "failed"), (Verdict.NO_RESULT, "no result")):
         if by_verdict[verdict]:
             summary += f"; {label}: {', '.join(map(str, by_verdict[verdict]))}"
+    for case in [*by_verdict[Verdict.FAILED], *by_verdict[Verdict.NO_RESULT]] if replay else []:
+        print_replay(replay(case))
     print(summary)
     return next((verdict for verdict in (Verdict.FAILED, Verdict.NO_RESULT) if by_verdict[verdict]), Verdict.PASSED)
 

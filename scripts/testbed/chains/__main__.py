@@ -5,6 +5,7 @@ import asyncio
 import collections
 import contextlib
 import os
+import re
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,7 +14,7 @@ from ..broker import Broker
 from ..certificates import self_signed
 from ..instance import binary
 from ..process import SetupError
-from ..runs import run_all, seed_range
+from ..runs import print_replay, run_all, seed_range
 from . import kinds
 from .chain import Chain
 from .client import Client
@@ -68,6 +69,8 @@ def judge(results: Sequence[Result], pki: Pki, options: argparse.Namespace) -> b
         elif found:
             failures += 1
             verdict = f"FAILED: {found}"
+            seed = re.match(r"seed (\d+):", result.chain.name)
+            print_replay(f"chains {seed[1]}" if seed else "chains")
         else:
             verdict = "both serve it" if result.haproxy.is_served else "both refuse it"
         counts[verdict] += 1

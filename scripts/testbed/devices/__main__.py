@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from ..process import SetupError
-from ..runs import run_all, seed_range
+from ..runs import print_replay, run_all, seed_range
 from . import matrix, page, report, resumption
 from .combination import generate
 from .libraries import LIBRARIES, available
@@ -34,6 +34,8 @@ async def run_matrix(options: argparse.Namespace, folder: Path) -> bool:
             report.print_details(result)
     report.print_summary(results)
     matrix.check_reference(results)
+    for result in filter(has_failed, results):
+        print_replay(f"devices {result.combination.seed}")
     has_passed = not any(map(has_failed, results))
     if options.publish and has_passed:
         page.publish(results, options.page)

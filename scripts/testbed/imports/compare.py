@@ -143,7 +143,9 @@ async def _run_suite(suite: str, seeds: list[int], root: Path) -> bool:
         for failure in failures[:3]:
             print(f"{name}: {failure}", flush=True)
         has_passed &= not failures
-        if not failures:
+        if failures:
+            runs.print_replay("imports --only emqx" if suite == "emqx" else f"imports {name.split()[1]} --only {suite}")
+        else:
             shutil.rmtree(folder)
         # Lets a signal or the time limit end the run.
         await asyncio.sleep(0)

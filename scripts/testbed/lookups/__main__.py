@@ -88,7 +88,9 @@ def main() -> int:
     if missing := [difference.phrase for difference in DIFFERENCES if not difference.is_in_manual()]:
         print(f"not in the manual: {missing}")
         return 1
-    return run_all(compare, [seed for seeds in arguments.seeds for seed in seeds], arguments.jobs, timeout_s=300)
+    return run_all(
+        compare, [seed for seeds in arguments.seeds for seed in seeds], arguments.jobs, timeout_s=300, replay="lookups {}".format
+    )
 
 
 if __name__ == "__main__":

@@ -46,7 +46,13 @@ def main() -> int:
         print("\n".join(f"seed {seed}: {generate(seed)}" for seed in seeds))
         return 0
     candidate_type = SingleHAProxy if options.control else SingleTidegate
-    return run_all(lambda seed, folder: compare(seed, candidate_type, folder), seeds, options.jobs, timeout_s=240)
+    return run_all(
+        lambda seed, folder: compare(seed, candidate_type, folder),
+        seeds,
+        options.jobs,
+        timeout_s=240,
+        replay=lambda seed: f"compare separate {seed}{' --control' * options.control}",
+    )
 
 
 if __name__ == "__main__":
