@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
-# Runs the tests: ./scripts/test.sh [--steady | --release | --all | --list | SECTION...]
+# Runs the tests: ./scripts/test.sh [--steady | --release | --search | --all | --twenty SECTION [COMMAND] | --list | SECTION...]
 #
 # (nothing)  the quick gate: unit tests, integration tests and one tier with mosquitto, all unoptimised. The last line counts the tests.
 # --steady   what the commit gate, .ci/run, adds to the quick gate: lints, simulations, and tests of the binary that ships
-# --release  the release gate: fresh seeds, real time, HAProxy, containers. Run it again to resume it; `--release --status` prints its table.
+# --release  the release gate: recorded seeds, real time, HAProxy, containers. Run it again to resume it; `--release --status` prints its table.
 # --all      these three in a row
+# --search   plays fresh seeds, and each that fails with the last release, too. It fails on a regression. SEED repeats or resumes a search.
+# --twenty   lets a section that has failed in real time count again, if the failed test's COMMAND, or else the section, passes 20 times in a row
 # SECTION    only these. They take the binaries in TIDEGATE, LOADGEN and RELEASED, if set, instead of building them.
-#            SEED is the first seed of those that draw fresh ones.
+#            SEED replaces the first of the recorded seeds.
 #
 # It installs nothing and needs no root: missing programs are unpacked into target/tools. The last lines name each test that was skipped,
 # and what would let it run. The quick gate needs no particular port.
@@ -51,6 +53,8 @@ reject() {
     exit 64
 }
 
+if [ "$*" = --search ]; then export SEED=${SEED:-$(date +%s)000}; else export SEED=${SEED:-$RECORDED_SEED}; fi
+[[ $SEED =~ ^[1-9][0-9]*$ ]] || reject "SEED is no positive number: $SEED"
 case "$*" in
 --list)
     for gate in quick commit release; do
@@ -65,24 +69,31 @@ case "$*" in
     .ci/run
     exec scripts/test.sh --release
     ;;
-"" | --steady | --release | "--release --status")
+"" | --steady | --release | "--release --status" | --search | "--twenty "*)
     # A gate tests this checkout, with its own seeds, and writes no expected results.
     unset TIDEGATE LOADGEN RELEASED UPDATE "${!TIDEGATE_SIM_@}"
+    [ "$*" = --search ] || SEED=$RECORDED_SEED
     ;;
--* | *" -"*) reject "usage: $0 [--steady | --release [--status] | --all | --list | --help | SECTION...]" ;;
+-* | *" -"*) reject "usage: $0 [--steady | --release [--status] | --search | --all | --twenty SECTION [COMMAND] | --list | --help | SECTION...]" ;;
 *)
     for name in "$@"; do
         declare -F -- "run_$name" >/dev/null || reject "no section \"$name\"; --list names them"
     done
-    [[ $SEED =~ ^[1-9][0-9]*$ ]] || reject "SEED is no positive number: $SEED"
     [ -z "${TIDEGATE-}" ] || "$TIDEGATE" --version >/dev/null || reject "TIDEGATE is no working binary: $TIDEGATE"
     ;;
 esac
 
-if [ "${1-}" = --release ]; then
+if [ "${1-}" = --twenty ]; then
+    declare -F -- "run_${2-}" >/dev/null || reject "no section \"${2-}\"; --list names them"
+    # With CI=true, a skip is no pass.
+    [ $# -gt 2 ] || set -- "$@" env CI=true scripts/test.sh "$2"
+    for run in {1..20}; do "${@:3}" || { printf 'run %d of 20 has FAILED\n' "$run" && exit 1; }; done
+    rm -f "${debug%/*}/release-gate/$2.failed"
+    exec printf '%s counts again; this has passed 20 times in a row: %s\n' "$2" "${*:3}"
+elif [[ ${1-} == --release || ${1-} == --search ]]; then
     # Outside of the virtual environment, pyenv's python3 would put itself first in the PATH of all sections.
     if [ $# -eq 1 ]; then need_python; else need python3=python3; fi
-    exec python3 -u -m gates "${@:2}"
+    exec python3 -u -m gates "$@"
 fi
 
 scratch=$(mktemp -d)

@@ -1,4 +1,4 @@
-# The release gate, and the fuzzers. Fresh seeds and new advisories find faults without a new commit.
+# The search, the fuzzers and the advisories find faults without a new commit. The release gate has a machine of its own, for its tests in real time.
 name: weekly
 
 on:
@@ -10,7 +10,11 @@ permissions:
   contents: read
 
 jobs:
-  gate:
+  weekly:
+    strategy:
+      fail-fast: false
+      matrix:
+        run: [release, search]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
@@ -20,13 +24,14 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/prepare
-      - run: .ci/in-debian.sh ./scripts/test.sh --release
+      - run: .ci/in-debian.sh ./scripts/test.sh --${{ matrix.run }}
       - run: .ci/in-debian.sh ./scripts/fuzz.sh 60
-        if: ${{ !cancelled() }}
+        if: ${{ !cancelled() && matrix.run == 'search' }}
       - uses: actions/upload-artifact@v6
         if: always()
         with:
-          name: release-gate
+          name: ${{ matrix.run }}
           path: |
             target/release-gate
+            target/search
             fuzz/artifacts

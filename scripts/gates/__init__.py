@@ -1,4 +1,1 @@
-"""The release gate, which `scripts/test.sh --release` starts. Each of its sections is a function in release.sh.
-
-plan has their order, runner runs them, and record keeps their results for one commit.
-"""
+"""The release gate and the search, which scripts/test.sh starts. Each of their sections is a function in release.sh."""

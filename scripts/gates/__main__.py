@@ -1,7 +1,4 @@
-"""Runs or resumes the release gate in the current checkout, and prints its table. With --status, it only prints the table.
-
-Exits with 0 if all sections have passed or were skipped, and otherwise with 1. The last line is the verdict.
-"""
+"""Runs or resumes the release gate, or with --search the search, and prints its table. The last line is the verdict. --status runs nothing."""
 
 import asyncio
 import fcntl
@@ -11,36 +8,31 @@ import subprocess
 import sys
 from pathlib import Path
 
-from .plan import PLAN
+from . import findings, plan, runner
 from .record import Record
-from .runner import Runner
 
 
 class GateError(Exception):
     """The gate cannot have a result."""
 
 
-def git(*arguments: str) -> str:
+def clean_commit() -> str:
     try:
-        return subprocess.run(["git", *arguments], capture_output=True, text=True, check=True).stdout
+        changes = subprocess.check_output(["git", "--no-optional-locks", "status", "--porcelain"], text=True).splitlines()
+        commit = subprocess.check_output(["git", "rev-parse", "HEAD"], text=True)[:12]
     except (OSError, subprocess.CalledProcessError):
         raise GateError("its results belong to a commit, and git finds none here") from None
+    if changes:
+        raise GateError(f"its results belong to a commit, and {changes[0][3:]} is not committed; commit or remove it, and run it again")
+    return commit
 
 
-def clean_commit() -> str:
-    if changes := git("--no-optional-locks", "status", "--porcelain").splitlines():
-        raise GateError(
-            f"its results belong to a commit, and {changes[0][3:]} is not committed; commit or remove it, and run the gate again"
-        )
-    return git("rev-parse", "HEAD")[:12]
-
-
-async def run(commit: str, record: Record) -> None:
+async def run(stages: list[plan.Stage], record: Record) -> None:
     def check_source() -> None:
-        if clean_commit() != commit:
-            raise GateError(f"the checkout is no longer at {commit}")
+        if clean_commit() != record.folder.name:
+            raise GateError(f"the checkout is no longer at {record.folder.name}")
 
-    running = asyncio.create_task(Runner(["scripts/test.sh"], record, check_source).run(PLAN))
+    running = asyncio.create_task(runner.run(stages, record, check_source))
     for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         # nohup ignores the last one.
         if stop != signal.SIGHUP or signal.getsignal(stop) != signal.SIG_IGN:
@@ -48,34 +40,36 @@ async def run(commit: str, record: Record) -> None:
     try:
         await running
     except asyncio.CancelledError:
-        print("interrupted; the same command goes on from here")
+        raise GateError("it was interrupted; the same command goes on from here") from None
     except ExceptionGroup as group:
-        error: BaseException = group
-        while isinstance(error, ExceptionGroup):
-            error = error.exceptions[0]
-        raise error from None
+        raise group.exceptions[0] from None
 
 
-def main() -> int:
-    commit = clean_commit()
-    folder = Path(os.environ.get("CARGO_TARGET_DIR") or "target", "release-gate", commit)
-    record = Record(folder, PLAN.sections())
+def main(is_search: bool) -> bool:
+    target = Path(os.environ.get("CARGO_TARGET_DIR") or "target")
+    stages = plan.SEARCH if is_search else plan.GATE
+    folder = target / (f"search/{os.environ['SEED']}" if is_search else "release-gate") / clean_commit()
+    # The gate's failures in real time outlive the commit.
+    record = Record(folder, plan.sections(stages), marks=folder if is_search else folder.parent)
     if "--status" not in sys.argv:
         folder.mkdir(parents=True, exist_ok=True)
-        with (folder.parent / "lock").open("w") as lock:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise GateError("it is already running in this checkout") from None
-            print(f"the logs go to {folder}; SEED={record.seed()} ./scripts/test.sh SECTION repeats a section")
-            asyncio.run(run(commit, record))
-    print(f"\n{record.table()}\n\nlogs: {folder}\n{record.verdict()}")
-    return int(not record.has_passed())
+        try:
+            # The lock ends with this process.
+            fcntl.flock(os.open(target, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise GateError("the gate or the search is already running in this checkout") from None
+        print(f"the logs go to {folder}; SEED={os.environ['SEED']} ./scripts/test.sh SECTION repeats a section")
+        asyncio.run(run(stages, record))
+    print("", *map(record.row, plan.sections(stages)), "", f"logs: {folder}", sep="\n")
+    if is_search:
+        return findings.judge(record)
+    print(record.verdict())
+    return record.has_passed()
 
 
 if __name__ == "__main__":
     try:
-        sys.exit(main())
-    except (GateError, OSError) as error:
-        print(f"the release gate has NOT passed: {error}")
+        sys.exit(not main("--search" in sys.argv))
+    except (GateError, OSError, subprocess.CalledProcessError) as error:
+        print(f"{'the search' if '--search' in sys.argv else 'the release gate'} has NOT passed: {error}")
         sys.exit(1)

@@ -172,13 +172,13 @@ run_page() {
 
 run_imports() {
     binaries
-    ./scripts/testbed.sh imports 1-6
+    ./scripts/testbed.sh imports "${@:-1-6}"
 }
 
 run_chains() {
     binaries
     last_release
-    RELEASED=$released ./scripts/testbed.sh chains
+    RELEASED=$released ./scripts/testbed.sh chains "$@"
 }
 
 run_deb() {

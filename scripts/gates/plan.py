@@ -1,48 +1,31 @@
-"""The order of the release gate's sections. Those of a lane run one after the other, and the lanes of a stage run side by side."""
+"""The order of the release gate's sections. The stages follow each other, and the lanes of a stage run side by side."""
 
-from dataclasses import dataclass
-
-Lane = list[str]
+Stage = list[list[str]]
 
 
-@dataclass(frozen=True)
-class Plan:
-    # What `beside_builds` needs, and what cannot give way to it.
-    builds: list[Lane]
-    # It runs beside those, and `idle_builds` reuse its libraries.
-    shared_build: Lane
-    # These follow it, with only the CPU time that the others leave.
-    idle_builds: list[Lane]
-    beside_builds: Lane
-    # These run in the same way once all is built.
-    background: list[Lane]
-    # Tests in real time that mostly wait, and then those that need the cores.
-    waiting: list[Lane]
-    one_by_one: Lane
-
-    def sections(self) -> list[str]:
-        lanes = (*self.builds, self.shared_build, *self.idle_builds, self.beside_builds, *self.background, *self.waiting, self.one_by_one)
-        return [name for lane in lanes for name in lane]
+def _stage(*lanes: str) -> Stage:
+    return [lane.split() for lane in lanes]
 
 
-PLAN = Plan(
-    builds=[["shipped"], ["dockerfile", "systemd-image"]],
-    shared_build=["debug"],
-    idle_builds=[["helpers"], ["releases", "build-arm64"]],
-    # They mostly wait. Their cgroup comes before all other work, and so stalls a neighbour whenever pods start, which no build minds.
-    beside_builds=["kubernetes", "kubernetes-ipv6"],
-    # `large` and most of `seeds` use one core each, so they come first. `large` takes as long as all the others.
-    background=[["large"], ["advisories", "seeds", "firmware", "conduct", "oldest"]],
-    waiting=[
-        ["names"],
-        ["incidents", "libraries", "older", "split", "fresh-imports", "fresh-chains", "devices", "resumption"],
-        ["healthy", "everyday", "soak"],
-        ["acme"],
-    ],
-    one_by_one=[
-        *("acceptance", "timed", "demo", "lookups", "properties", "training"),
-        *("compare", "closes", "separate", "fairness", "storm", "scale", "distance", "arm64"),
-        # Last, because the background does not give way to containers, and disturbs the microseconds that `ports` and `flood` measure.
-        *("containers", "compose", "memory", "ports", "flood"),
-    ],
+def sections(stages: list[Stage]) -> list[str]:
+    return [name for stage in stages for lane in stage for name in lane]
+
+
+BUILDS = _stage("shipped", "debug helpers")
+# The machine's load does not change these results. The guest of `large` has a clock of its own, and uses one core, as `seeds` does.
+COMPUTING = _stage(
+    "large firmware",
+    "programs seeds",
+    "conduct properties releases more-imports more-chains build-arm64 oldest advisories dockerfile systemd-image",
 )
+REAL_TIME = [
+    # Their cgroup comes before all other work, and so would stall a neighbour whenever pods start.
+    _stage("kubernetes kubernetes-ipv6"),
+    # These mostly wait, and those after them need the cores.
+    _stage("names", "incidents libraries older split", "everyday soak", "acme"),
+    _stage("acceptance timed demo devices resumption lookups training compare closes separate fairness storm scale distance arm64"),
+    _stage("containers compose memory ports flood"),
+]
+GATE = [BUILDS, COMPUTING, *REAL_TIME]
+# The sections that take their seeds from SEED.
+SEARCH = [BUILDS, _stage("seeds", "conduct properties more-imports more-chains"), _stage("soak devices lookups compare closes separate")]

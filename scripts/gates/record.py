@@ -1,10 +1,9 @@
-"""The seed, results and logs of the release gate for one commit. They are files, so a gate that was ended can go on."""
+"""The results and logs of the sections for one commit. They are files, so a run that was ended can go on."""
 
-import dataclasses
 import enum
 import json
-import time
 from pathlib import Path
+from typing import NamedTuple
 
 
 class State(enum.StrEnum):
@@ -15,47 +14,49 @@ class State(enum.StrEnum):
     NOT_RUN = "not run"
 
 
-@dataclasses.dataclass(frozen=True)
-class Result:
+class Result(NamedTuple):
     state: State
     seconds: int = 0
     note: str = ""
+    # A test in real time has failed, and not a build before it.
+    is_in_real_time: bool = False
 
 
 class Record:
-    def __init__(self, folder: Path, sections: list[str]) -> None:
-        self._folder = folder
-        self._sections = sections
+    def __init__(self, folder: Path, names: list[str], marks: Path) -> None:
+        self.folder, self._sections, self._marks = folder, names, marks
 
-    def seed(self) -> int:
-        """Returns the first of the fresh seeds. It is drawn once, so that running the gate again gets rid of no failure."""
-        path = self._folder / "seed"
-        if not path.exists():
-            _replace(path, f"{int(time.time())}000\n")
-        return int(path.read_text())
+    def _results(self, section: str) -> list[Result]:
+        path = self.folder / f"{section}.json"
+        return [Result(*fields) for fields in json.loads(path.read_text())] if path.exists() else []
 
-    def results(self, section: str) -> list[Result]:
-        """Returns those of all its runs, the latest last."""
-        path = self._folder / f"{section}.json"
-        return [Result(**fields) for fields in json.loads(path.read_text())] if path.exists() else []
+    def _failure_mark(self, section: str) -> Path:
+        """This file keeps a section that has failed in real time from running again, until `scripts/test.sh --twenty` removes it."""
+        return self._marks / f"{section}.failed"
 
     def latest(self, section: str) -> Result:
         """Returns the result that counts. Only a pass undoes a failure."""
-        results = self.results(section)
-        decided = [each for each in results if each.state != State.SKIPPED]
-        return (decided or results or [Result(State.NOT_RUN)])[-1]
+        if (mark := self._failure_mark(section)).exists():
+            return Result(State.FAILED, 0, mark.read_text())
+        results = self._results(section)
+        return ([each for each in results if each.state != State.SKIPPED] or results or [Result(State.NOT_RUN)])[-1]
 
-    def _failures(self, section: str) -> int:
-        return sum(each.state == State.FAILED for each in self.results(section))
-
-    def _runs(self, section: str) -> int:
-        return len(list(self._folder.glob(f"{section}.*.log")))
+    def is_due(self, section: str) -> bool:
+        return self.latest(section).state != State.PASSED and not self._failure_mark(section).exists()
 
     def add(self, section: str, result: Result) -> None:
-        _replace(self._folder / f"{section}.json", json.dumps([dataclasses.asdict(each) for each in (*self.results(section), result)]))
+        if result.is_in_real_time:
+            self._failure_mark(section).write_text(f"{result.note} of {self.folder.name}")
+        # An interruption or a full disk leaves the former file.
+        new = self.folder / f"{section}.new"
+        new.write_text(json.dumps([*self._results(section), result]))
+        new.replace(new.with_suffix(".json"))
+
+    def logs(self, section: str) -> list[Path]:
+        return sorted(self.folder.glob(f"{section}.*.log"))
 
     def next_log(self, section: str) -> Path:
-        return self._folder / f"{section}.{self._runs(section) + 1}.log"
+        return self.folder / f"{section}.{len(self.logs(section)) + 1:02}.log"
 
     def with_state(self, state: State) -> list[str]:
         return [section for section in self._sections if self.latest(section).state == state]
@@ -64,30 +65,19 @@ class Record:
         return not self.with_state(State.FAILED) and not self.with_state(State.NOT_RUN)
 
     def row(self, section: str) -> str:
-        latest = self.latest(section)
-        failures = self._failures(section) - (latest.state == State.FAILED)
-        unfinished = self._runs(section) - len(self.results(section))
-        notes = [latest.note, f"earlier failures: {failures}" if failures else "", f"unfinished runs: {unfinished}" if unfinished else ""]
-        took = "" if latest.state == State.NOT_RUN else f"{latest.seconds} s"
-        return f"{section:<16} {latest.state:<8} {took:>7}  {'; '.join(filter(None, notes))}".rstrip()
-
-    def table(self) -> str:
-        return "\n".join([f"{'section':<16} {'result':<8} {'time':>7}", *map(self.row, self._sections)])
+        state, seconds, note, _ = self.latest(section)
+        if unfinished := len(self.logs(section)) - len(self._results(section)):
+            note = f"{note} (unfinished runs: {unfinished})".lstrip()
+        return f"{section:<16} {state:<8} {f'{seconds} s' if seconds else '':>7}  {note}".rstrip()
 
     def verdict(self) -> str:
         counts = ", ".join(f"{len(self.with_state(state))} {state}" for state in State)
-        if repeated := [section for section in self.with_state(State.PASSED) if self._failures(section)]:
+        if repeated := [name for name in self.with_state(State.PASSED) if State.FAILED in (one.state for one in self._results(name))]:
             counts += f"; passed only after a failure: {', '.join(repeated)}"
-        commit = self._folder.name
+        if marked := [name for name in self._sections if self._failure_mark(name).exists()]:
+            counts += f"; not repeated before a mend and `scripts/test.sh --twenty SECTION`: {', '.join(marked)}"
         if not self.has_passed():
-            return f"the release gate has NOT passed on {commit}: {counts}"
+            return f"the release gate has NOT passed on {self.folder.name}: {counts}"
         if skipped := self.with_state(State.SKIPPED):
-            return f"the release gate has passed only in part on {commit}, without {', '.join(skipped)}: {counts}"
-        return f"the release gate has passed on {commit}: {counts}"
-
-
-def _replace(path: Path, text: str) -> None:
-    """An interruption or a full disk leaves the former file."""
-    new = path.with_suffix(".new")
-    new.write_text(text)
-    new.replace(path)
+            return f"the release gate has passed only in part on {self.folder.name}, without {', '.join(skipped)}: {counts}"
+        return f"the release gate has passed on {self.folder.name}: {counts}"

@@ -6,11 +6,11 @@
 # The releases before the last one, which is the default of scripts/package/build-released.sh: 0.4.0, 0.3.0, 0.2.0 and 0.1.0.
 OLDER_RELEASES=(147c3c2f 310f9c88 f0696839 252ed7ba)
 
-# The gate keeps its own when it is resumed.
-SEED=${SEED:-$(date +%s)000}
+# The first of the gate's seeds. The search draws another.
+RECORDED_SEED=1798949172000
 
-# fresh COUNT: prints a range of seeds that nothing was tuned on.
-fresh() { printf '%s-%s\n' "$SEED" "$((SEED + $1 - 1))"; }
+# seeds COUNT: prints a range of seeds. A finding of the search is recorded by adding its seed to the section.
+seeds() { printf '%s-%s\n' "$SEED" "$((SEED + $1 - 1))"; }
 
 # each COMMAND ARGUMENT...: runs the command once for each argument, and fails at the end if one run has failed.
 each() {
@@ -56,7 +56,7 @@ requires() {
     "${@:2}" >/dev/null 2>&1 || { skip "$section_name" "it needs $1" && return 1; }
 }
 
-# The builds. They come first, because a compiler would disturb most tests in real time.
+# The sections that only compute.
 
 run_shipped() { build_shipped; }
 
@@ -81,42 +81,44 @@ arm64_binary() (
     TIDEGATE_ARCHITECTURE=aarch64 choose_architecture && build_shipped "$rust_target"
 )
 
-run_debug() {
-    run_tools
-    run_build
-    # The tests on Kubernetes upgrade from the first chart.
-    ./scripts/package/build-released.sh c892cfc
-}
+run_debug() { sections tools build; }
 
 run_helpers() {
     optimised_loadgen
     ./scripts/sim.sh --build
 }
 
+# The tests on Kubernetes upgrade from the first chart, of c892cfc.
 run_releases() {
     last_release
-    each ./scripts/package/build-released.sh "${OLDER_RELEASES[@]}"
+    each ./scripts/package/build-released.sh c892cfc "${OLDER_RELEASES[@]}"
+}
+
+# It fetches what the lanes in real time would unpack beside each other's tests. A command does that before it prints its help.
+run_programs() {
+    binaries
+    local command
+    # The sections themselves report what is missing.
+    for command in names libraries acme; do ./scripts/testbed.sh "$command" --help >/dev/null || true; done
+    need_conda_environment rabbitmq rabbitmq-server || true
 }
 
 # The hosts of `acme`.
 run_systemd-image() { ./scripts/package/test-deb.sh --image; }
 
-# It cannot run in the background, because the engine's compiler would not give way to the tests.
 run_dockerfile() {
     engine_for "the build of the Dockerfile" && requires Debian command -v dpkg || return 0
     ./scripts/testbed.sh dockerfile
 }
 
-# The sections that only compute.
-
-# `conduct` plays the same seeds of the skipped test, and more.
+# `conduct` plays more seeds of the skipped test. findings.py has this count, too.
 run_seeds() { TIDEGATE_SIM_FROM=$SEED TIDEGATE_SIM_SKIP=no_conduct ./scripts/sim.sh 100; }
 
-# Some seeds are known to fail here, so it takes many to see their share grow.
 run_conduct() { TIDEGATE_SIM_FROM=$SEED ./scripts/sim.sh 1000 no_conduct; }
 
 run_properties() {
-    PROPTEST_RNG_SEED=$SEED cargo test "${BUILD[@]}" --workspace --lib --test closed --quiet --no-fail-fast
+    # A stored case of the search would be played by the gate, too.
+    PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 PROPTEST_RNG_SEED=$SEED cargo test "${BUILD[@]}" --workspace --lib --test closed --quiet --no-fail-fast
 }
 
 # With the compiler that Cargo.toml names as the oldest. It has a folder of its own, and the user's toolchain stays as it is.
@@ -141,7 +143,6 @@ run_advisories() {
     cargo deny --locked check advisories
 }
 
-# The guest has a clock of its own.
 large() {
     requires "an x86-64 host" test "$(uname -m)" = x86_64 || return 0
     optimised_loadgen
@@ -153,15 +154,16 @@ run_large() { large day; }
 
 run_firmware() { large firmware; }
 
-# The sections in real time that mostly wait.
+run_more-imports() { run_imports "$(seeds 10)"; }
+
+run_more-chains() { run_chains "$(seeds 300)" 1798886566285; }
+
+# The sections in real time.
 
 kubernetes() {
     [ -e /sys/fs/cgroup/cpuset/cpuset.cpus ] || { skip_unavoidably "$section_name" "it needs cgroup v1" && return; }
     requires root test "$EUID" = 0 && requires micromamba command -v micromamba && engine_for "$section_name" || return 0
-    # `testbed` would wait for the build of the load generator, which these tests do not use.
-    TIDEGATE=${TIDEGATE:-$(build_shipped)}
-    export TIDEGATE
-    in_real_time ./scripts/testbed.sh kubernetes "$@"
+    testbed kubernetes "$@"
 }
 
 run_kubernetes() { kubernetes -k "not on_ipv6"; }
@@ -182,8 +184,6 @@ run_acme() {
 
 run_soak() { isolated soak 300 --seed "$SEED"; }
 
-run_healthy() { isolated problems healthy 300; }
-
 run_everyday() { isolated problems everyday 300; }
 
 run_incidents() { isolated problems incidents; }
@@ -197,8 +197,6 @@ run_split() {
     requires micromamba command -v micromamba || return 0
     isolated split
 }
-
-# The sections in real time that need the cores.
 
 run_timed() {
     run_build
@@ -236,11 +234,11 @@ mixed_tier_with() {
     RELEASED=$older isolated acceptance --quick -k mixed_tier
 }
 
-run_compare() { testbed compare 3 19 26 hang suspend "$(fresh 7)"; }
+run_compare() { testbed compare 3 19 26 hang suspend "$(seeds 7)"; }
 
-run_closes() { testbed compare closes 1 "$(fresh 2)"; }
+run_closes() { testbed compare closes 1 "$(seeds 2)"; }
 
-run_separate() { isolated compare separate "$(fresh 20)"; }
+run_separate() { isolated compare separate "$(seeds 20)"; }
 
 run_distance() {
     requires /dev/net/tun test -w /dev/net/tun || return 0
@@ -275,25 +273,17 @@ run_memory() {
     testbed memory
 }
 
-# The fixed seeds give each of the nine TLS libraries 17 combinations.
-run_devices() {
+devices() {
     last_release
-    RELEASED=$released testbed devices 1-153 "$(fresh 153)"
+    RELEASED=$released testbed devices "$@"
 }
 
-run_resumption() {
-    last_release
-    RELEASED=$released testbed devices resumption
-}
+# Each range gives each of the nine TLS libraries 17 combinations.
+run_devices() { devices 1-153 "$(seeds 153)"; }
 
-run_fresh-imports() { testbed imports "$(fresh 10)"; }
+run_resumption() { devices resumption; }
 
-run_fresh-chains() {
-    last_release
-    RELEASED=$released testbed chains "$(fresh 300)"
-}
-
-run_lookups() { isolated lookups "$(fresh 200)"; }
+run_lookups() { isolated lookups "$(seeds 200)"; }
 
 # The loads for the profile-guided build have to work before a release needs them. This binary writes no profile.
 run_training() { LLVM_PROFILE_FILE=$scratch/%p.profraw testbed train; }

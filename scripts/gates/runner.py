@@ -1,4 +1,4 @@
-"""Runs the sections of a plan that have not passed yet, each in a process group and with a log of its own."""
+"""Runs the sections of a plan that are due, each in a process group and with a log of its own."""
 
 import asyncio
 import contextlib
@@ -6,69 +6,56 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable
 from pathlib import Path
 
-from .plan import Lane, Plan
+from .plan import Stage
 from .record import Record, Result, State
 
 # For a section to remove its containers after an interruption.
 CLEAN_UP_S = 90
-IDLE = ("chrt", "--idle", "0")
+# Only against a section that hangs. The longest one takes a third of this on two cores.
+TIMEOUT_S = 3 * 3600
 
 
-@dataclass(frozen=True)
-class Runner:
-    # It gets the name of a section as its last argument.
-    command: Sequence[str]
-    record: Record
-    # Raises if the source is no longer that of the record.
-    check_source: Callable[[], None]
-    # Only against a section that hangs. The longest one takes a third of this on two cores.
-    timeout_s: float = 3 * 3600
+async def run(plan: list[Stage], record: Record, check_source: Callable[[], None]) -> None:
+    """`check_source` raises if the source is no longer that of the record."""
 
-    async def run(self, plan: Plan) -> None:
+    async def run_lane(lane: list[str]) -> None:
+        for section in filter(record.is_due, lane):
+            print(f"{section:<16} begins")
+            result = await _execute(section, record.next_log(section))
+            check_source()
+            record.add(section, result)
+            print(record.row(section))
+
+    for stage in plan:
+        # Unlike `gather`, a group waits until all lanes have cleaned up.
         async with asyncio.TaskGroup() as group:
-            builds = group.create_task(self._stage(plan.builds))
-            await self._stage([plan.shared_build])
-            idle_builds = group.create_task(self._stage(plan.idle_builds, prefix=IDLE))
-            await builds
-            beside_builds = group.create_task(self._stage([plan.beside_builds]))
-            await idle_builds
-            group.create_task(self._stage(plan.background, prefix=IDLE))
-            await beside_builds
-            await self._stage(plan.waiting)
-            await self._stage([plan.one_by_one])
+            for lane in stage:
+                group.create_task(run_lane(lane))
 
-    async def _stage(self, lanes: list[Lane], prefix: Sequence[str] = ()) -> None:
-        async with asyncio.TaskGroup() as group:
-            for lane in lanes:
-                group.create_task(self._lane(lane, prefix))
 
-    async def _lane(self, lane: Lane, prefix: Sequence[str]) -> None:
-        for section in lane:
-            if self.record.latest(section).state != State.PASSED:
-                print(f"{section:<16} begins")
-                result = await self._execute([*prefix, *self.command, section], self.record.next_log(section))
-                self.check_source()
-                self.record.add(section, result)
-                print(self.record.row(section))
-
-    async def _execute(self, command: list[str], log: Path) -> Result:
-        began = time.monotonic()
-        environment = os.environ | {"SEED": str(self.record.seed())}
-        with log.open("w") as output:
-            child = await asyncio.create_subprocess_exec(
-                *command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output, process_group=0
-            )
-        try:
-            code = await asyncio.wait_for(child.wait(), self.timeout_s)
-        except TimeoutError:
-            code = None
-        finally:
-            await _end_group(child)
-        return _result(code, round(time.monotonic() - began), log)
+async def _execute(section: str, log: Path) -> Result:
+    began = time.monotonic()
+    with log.open("w") as output:
+        child = await asyncio.create_subprocess_exec(
+            "scripts/test.sh", section, stdin=subprocess.DEVNULL, stdout=output, stderr=output, process_group=0
+        )
+    try:
+        code = await asyncio.wait_for(child.wait(), TIMEOUT_S)
+    except TimeoutError:
+        code = None
+    finally:
+        await _end_group(child)
+    seconds, lines = round(time.monotonic() - began), log.read_text(errors="replace").splitlines()
+    if code != 0:
+        # `in_real_time` prints it after a failure.
+        control = "".join(line for line in lines if line.startswith("control:"))
+        note = f"{'timed out; ' * (code is None)}{'on a busy machine; ' * ('too busy' in control)}see {log.name}"
+        return Result(State.FAILED, seconds, note, is_in_real_time=bool(control) or code is None)
+    skips = dict.fromkeys(line.removeprefix("skipped: ") for line in lines if line.startswith("skipped: "))
+    return Result(State.SKIPPED if skips else State.PASSED, seconds, "; ".join(skips))
 
 
 async def _end_group(child: asyncio.subprocess.Process) -> None:
@@ -80,14 +67,3 @@ async def _end_group(child: asyncio.subprocess.Process) -> None:
                 await asyncio.wait_for(child.wait(), CLEAN_UP_S)
         finally:
             os.killpg(child.pid, signal.SIGKILL)
-
-
-def _result(code: int | None, seconds: int, log: Path) -> Result:
-    lines = log.read_text(errors="replace").splitlines()
-    if code is None:
-        return Result(State.FAILED, seconds, f"timed out; see {log.name}")
-    if code != 0:
-        was_busy = any(line.endswith("the machine is too busy") for line in lines)
-        return Result(State.FAILED, seconds, f"{'on a busy machine; ' if was_busy else ''}see {log.name}")
-    skips = dict.fromkeys(line.removeprefix("skipped: ") for line in lines if line.startswith("skipped: "))
-    return Result(State.SKIPPED if skips else State.PASSED, seconds, "; ".join(skips))

@@ -1,15 +1,28 @@
 #!/usr/bin/env bash
 # Builds a release from this repository's history, for the tests of a mixed tier, and prints the path of its binary:
-# ./scripts/package/build-released.sh [COMMIT, by default the last release]
+# ./scripts/package/build-released.sh [--source] [COMMIT, by default the last release]
 #
 # It prints nothing without git, or if the history lacks that commit, as in a shallow clone.
-# The binary is unoptimised, and is kept in target/released.
+# The binary is unoptimised, and is kept in target/released. --source only unpacks the release's source there, and prints that folder.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
+wants_source=
+if [ "${1-}" = --source ]; then wants_source=yes && shift; fi
 release=${1:-4a544c39}
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 binary=$target/released/tidegate-$release
+
+if [ -n "$wants_source" ]; then
+    source=$target/released/source-$release
+    if [ ! -d "$source" ]; then
+        git cat-file -e "$release^{commit}" 2>/dev/null || exit 0
+        mkdir -p "$source.unfinished"
+        git archive "$release" | tar --extract --directory "$source.unfinished"
+        mv "$source.unfinished" "$source"
+    fi
+    exec printf '%s\n' "$source"
+fi
 
 if [ ! -x "$binary" ]; then
     git cat-file -e "$release^{commit}" 2>/dev/null || exit 0

@@ -1,6 +1,7 @@
 """The release gate with stand-ins for its sections, the quick gate's count, and that no section or command is outside the gates."""
 
 import asyncio
+import os
 import re
 import shutil
 import signal
@@ -9,92 +10,185 @@ import sys
 from pathlib import Path
 
 import pytest
-from gates.plan import PLAN, Plan
+from gates import findings, plan, runner
 from gates.record import Record, Result, State
-from gates.runner import Runner
 
 ROOT = Path(__file__).parents[3]
 SECTIONS = """
-cd "$0"
-echo "$1 $SEED" >>ran
+echo "$1" >>ran
 case $1 in
 red) test -e mended ;;
+soak) test -e mended || { echo "control: a process waits up to 1 ms"; exit 1; } ;;
 lacking) echo "skipped: lacking: it needs root" ;;
 hanging) test -e mended || { touch hangs; exec sleep 1000; } ;;
 esac
 """
 
 
-def gate(folder, *sections, **options):
+@pytest.fixture(autouse=True)
+def checkout(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SEED", "7")
+    for name in ("CARGO_TARGET_DIR", "GIT_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
+    write_script("scripts/test.sh", SECTIONS)
+
+
+def write_script(name, text):
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    Path(name).write_text(f"#!/bin/sh\n{text}\n")
+    Path(name).chmod(0o755)
+
+
+def gate(*sections, commit="abc"):
     # A shell's background job ignores it, and the sections would inherit that. The gate itself has a handler, too.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    plan = Plan([], [], [], [], [], [], list(sections))
-    record = Record(folder, plan.sections())
-    return record, lambda: Runner(["sh", "-c", SECTIONS, str(folder)], record, lambda: None, **options).run(plan)
+    folder = Path("target/release-gate", commit)
+    folder.mkdir(parents=True)
+    record = Record(folder, list(sections), folder.parent)
+    return record, lambda: runner.run([[list(sections)]], record, lambda: None)
 
 
-async def test_the_gate_goes_on_after_a_failure_and_repeats_only_what_has_not_passed_with_the_same_seed(tmp_path):
-    (tmp_path / "seed").write_text("7")
-    record, run = gate(tmp_path, "red", "green", "lacking")
+def ran():
+    return Path("ran").read_text().split()
+
+
+async def test_the_gate_goes_on_after_a_failure_and_repeats_only_what_has_not_passed():
+    record, run = gate("red", "green", "lacking")
     await run()
-    assert record.verdict().endswith(f"has NOT passed on {tmp_path.name}: 1 passed, 1 failed, 1 skipped, 0 not run")
+    assert record.verdict().endswith("has NOT passed on abc: 1 passed, 1 failed, 1 skipped, 0 not run")
 
-    (tmp_path / "mended").touch()
+    Path("mended").touch()
     await run()
-    assert (tmp_path / "ran").read_text().splitlines() == ["red 7", "green 7", "lacking 7", "red 7", "lacking 7"]
-    assert f"only in part on {tmp_path.name}, without lacking" in record.verdict() and record.verdict().endswith("after a failure: red")
-    assert record.row("red").endswith("earlier failures: 1") and record.row("lacking").endswith("it needs root")
+    assert ran() == ["red", "green", "lacking", "red", "lacking"]
+    assert "only in part on abc, without lacking" in record.verdict() and record.verdict().endswith("after a failure: red")
+    assert record.row("lacking").endswith("it needs root")
 
 
-async def test_an_interrupted_section_has_no_result_and_runs_again(tmp_path):
-    record, run = gate(tmp_path, "green", "hanging", "last")
+async def test_a_failure_in_real_time_counts_until_its_test_has_passed_twenty_times_in_a_row(tmp_path):
+    def twenty(fails_at):
+        Path("runs").write_text("")
+        test = ["sh", "-c", f'echo >>"$0"; test "$(wc -l <"$0")" -ne {fails_at}', tmp_path / "runs"]
+        environment = os.environ | {"CARGO_TARGET_DIR": str(tmp_path / "target")}
+        done = subprocess.run([ROOT / "scripts/test.sh", "--twenty", "soak", *test], env=environment, check=False)
+        return done.returncode, len(Path("runs").read_text())
+
+    _, run = gate("soak")
+    await run()
+    Path("mended").touch()
+    await run()
+    record, run = gate("soak", commit="next")
+    assert twenty(fails_at=20) == (1, 20)
+    await run()
+    assert ran() == ["soak"] and not record.has_passed()
+    assert record.row("soak").endswith("see soak.01.log of abc") and record.verdict().endswith("--twenty SECTION`: soak")
+
+    assert twenty(fails_at=21) == (0, 20)
+    assert not record.has_passed()
+    await run()
+    assert record.has_passed()
+
+
+async def test_an_interrupted_section_has_no_result_and_runs_again():
+    record, run = gate("green", "hanging", "last")
     running = asyncio.create_task(run())
-    while not (tmp_path / "hangs").exists():
+    while not Path("hangs").exists():
         await asyncio.sleep(0.01)
     running.cancel()
     with pytest.raises(asyncio.CancelledError):
         await running
     assert record.with_state(State.NOT_RUN) == ["hanging", "last"] and not record.has_passed()
 
-    (tmp_path / "mended").touch()
+    Path("mended").touch()
     await run()
-    assert record.has_passed() and record.row("hanging").endswith("unfinished runs: 1")
+    assert record.has_passed() and record.row("hanging").endswith("(unfinished runs: 1)")
 
 
-async def test_a_skip_does_not_undo_a_failure(tmp_path):
-    record, run = gate(tmp_path, "lacking")
+async def test_a_skip_does_not_undo_a_failure():
+    record, run = gate("lacking")
     record.add("lacking", Result(State.FAILED))
     await run()
     assert record.with_state(State.FAILED) == ["lacking"]
 
 
-async def test_a_section_that_hangs_fails(tmp_path):
-    record, run = gate(tmp_path, "hanging", timeout_s=0.1)
+async def test_a_section_that_hangs_fails(monkeypatch):
+    monkeypatch.setattr(runner, "TIMEOUT_S", 0.1)
+    record, run = gate("hanging")
     await run()
-    assert record.with_state(State.FAILED) == ["hanging"] and "timed out" in record.table()
+    assert record.with_state(State.FAILED) == ["hanging"] and "timed out" in record.row("hanging")
+
+
+async def test_no_section_in_real_time_begins_before_all_that_compute_have_ended():
+    write_script("scripts/test.sh", 'echo "$1" >>ran; sleep 0.01; echo "$1" >>ran')
+    record, _ = gate(*plan.sections(plan.GATE))
+    await runner.run(plan.GATE, record, lambda: None)
+    computing = 2 * plan.sections([plan.BUILDS, plan.COMPUTING])
+    assert {"large", "seeds", "conduct", "releases"} < set(computing)
+    assert sorted(ran()[: len(computing)]) == sorted(computing)
+
+
+def search_verdicts(capsys, section, log):
+    """Returns whether the search passes, and what it prints. The last release passes seed 1, fails seed 2, and lacks the test of 3."""
+    write_script("scripts/package/build-released.sh", 'if [ "$1" = --source ]; then echo "$PWD/old"; else echo old-binary; fi')
+    write_script(
+        "scripts/testbed.sh",
+        """test "$TIDEGATE" = old-binary || exit 2
+case $2 in 1) echo "1 of 1 passed" ;; 2) echo "0 of 1 passed; failed: 2"; exit 1 ;; *) echo "0 of 1 passed; no result: 3"; exit 2 ;; esac""",
+    )
+    write_script(
+        "old/scripts/sim.sh",
+        """case ${TIDEGATE_SIM_SEED-$TIDEGATE_SIM_FROM} in 1 | 7) echo "test result: ok. 1 passed" ;;
+2) echo "test result: FAILED. 0 passed"; exit 1 ;; *) echo "no test has that in its name"; exit 1 ;; esac""",
+    )
+    record, _ = gate(section)
+    record.next_log(section).write_text(log)
+    record.add(section, Result(State.FAILED))
+    return findings.judge(record), capsys.readouterr().out.splitlines()
+
+
+@pytest.mark.parametrize("command", ["scripts/testbed.sh chains {}", "TIDEGATE_SIM_SEED={} scripts/sim.sh 1 no_conduct"])
+@pytest.mark.parametrize(("seed", "verdict"), [(1, "regression"), (2, "old fault"), (3, "no result")])
+def test_the_search_fails_unless_the_last_release_has_all_its_findings(capsys, command, seed, verdict):
+    has_passed, lines = search_verdicts(capsys, "conduct", f"to replay: {command.format(seed)}\n")
+    assert has_passed == (verdict == "old fault")
+    assert lines[0] == f"{verdict:11} {command.format(seed)}" and f"{verdict} 1" in lines[1]
+
+
+def test_a_failure_without_a_seed_is_not_hidden_by_an_old_fault(capsys):
+    log = "to replay: TIDEGATE_SIM_SEED=2 scripts/sim.sh 1 a_flaw\n\nfailures:\n    floor::a_flaw_of_it\n    fuzz::random_faults\n\n"
+    has_passed, lines = search_verdicts(capsys, "seeds", log)
+    assert not has_passed
+    assert lines[1:] == [
+        "regression  TIDEGATE_SIM_FROM=7 scripts/sim.sh 100 fuzz::random_faults",
+        "the search with SEED=7 has found: regression 1, old fault 1, no result 0",
+    ]
+
+
+def test_a_crash_is_not_hidden_by_an_old_fault(capsys):
+    log = "to replay: TIDEGATE_SIM_SEED=2 scripts/sim.sh 1 a_flaw\nprocess didn't exit successfully: (signal: 6, SIGABRT)\n"
+    has_passed, lines = search_verdicts(capsys, "seeds", log)
+    assert not has_passed and lines[-1].endswith("regression 0, old fault 1, no result 1")
+
+
+def test_a_search_whose_build_fails_has_no_result(capsys):
+    assert search_verdicts(capsys, "debug", "error\n") == (
+        False,
+        ["no result   debug has a failure that names no seed", "the search with SEED=7 has found: regression 0, old fault 0, no result 1"],
+    )
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="git is missing; install it")
-def test_a_result_holds_only_for_its_commit_without_changes(tmp_path, monkeypatch):
+def test_a_result_holds_only_for_its_commit_without_changes():
     def verdict(*options):
         done = subprocess.run([sys.executable, "-m", "gates", *options], capture_output=True, text=True, check=False)
         assert (done.returncode == 0) == ("gate has passed" in done.stdout)
         return done.stdout.splitlines()[-1]
 
     def commit(script):
-        Path("scripts/test.sh").write_text(f"#!/bin/sh\n{script}\n")
-        Path("scripts/test.sh").chmod(0o755)
+        write_script("scripts/test.sh", script)
         subprocess.run("git init -q && git add . && git -c user.name=test -c user.email=test commit -qm test", shell=True, check=True)
 
-    monkeypatch.chdir(tmp_path)
-    for name in ("CARGO_TARGET_DIR", "GIT_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE"):
-        monkeypatch.delenv(name, raising=False)
-    monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
-    Path("scripts").mkdir()
-    # With the real one, a busy machine would starve the sections of the background.
-    Path("scripts/chrt").write_text('#!/bin/sh\nshift 2\nexec "$@"\n')
-    Path("scripts/chrt").chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path / "scripts"), prepend=":")
     Path(".gitignore").write_text("target\n")
     commit("true")
     assert "has NOT passed" in verdict("--status")
@@ -133,11 +227,17 @@ def found(pattern, *files):
 
 def test_every_section_is_in_its_gate():
     defined = r"^run_([\w-]+)\(\)"
-    assert sorted(found(defined, "scripts/gates/release.sh")) == sorted(PLAN.sections())
+    assert sorted(found(defined, "scripts/gates/release.sh")) == sorted(plan.sections(plan.GATE))
     for file in ("scripts/gates/quick.sh", "scripts/gates/commit.sh"):
         called = " ".join(found(r"^[^#\n]* sections (.*)", file)).split()
         # `codecs` is a part of `tests`.
         assert set(found(defined, file)) - {"codecs"} == set(called)
+
+
+def test_the_search_has_every_section_that_takes_seeds():
+    functions = re.split(r"^run_", (ROOT / "scripts/gates/release.sh").read_text(), flags=re.MULTILINE)[1:]
+    seeded = {text.partition("(")[0] for text in functions if "$SEED" in text or "$(seeds " in text}
+    assert seeded == set(plan.sections(plan.SEARCH)) - set(plan.sections([plan.BUILDS]))
 
 
 def test_every_command_of_the_testbed_is_in_a_gate_or_is_a_documented_measurement():

@@ -1,0 +1,56 @@
+"""Plays each finding of the search with the last release. One that passes there is a regression."""
+
+import os
+import re
+import subprocess
+from collections import Counter
+
+from .record import Record, State
+
+# These commands play a test in Rust that has failed without naming a seed.
+WHOLE_TESTS = {
+    "seeds": "TIDEGATE_SIM_FROM={seed} scripts/sim.sh 100 {test}",
+    "properties": "PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 PROPTEST_RNG_SEED={seed} "
+    "cargo test --locked --no-default-features --workspace --lib --test closed -- --exact {test}",
+}
+REGRESSION, OLD, NO_RESULT = "regression", "old fault", "no result"
+
+
+def findings(section: str, log: str) -> list[str]:
+    """Returns the command that plays each."""
+    found = list(dict.fromkeys(re.findall(r"^to replay: (.+)", log, re.MULTILINE)))
+    failed_tests = " ".join(re.findall(r"^failures:\n((?:    \S+\n)+)", log, re.MULTILINE)).split() if section in WHOLE_TESTS else []
+    unnamed = [test for test in failed_tests if not any(command.split()[-1] in test for command in found)]
+    return found + [WHOLE_TESTS[section].format(seed=os.environ["SEED"], test=test) for test in unnamed]
+
+
+def replay(command: str, record: Record) -> str:
+    """The testbed of this commit takes the release's binary. A test in Rust runs in the release's source."""
+    is_testbed = command.startswith("scripts/testbed.sh ")
+    built = subprocess.check_output(["scripts/package/build-released.sh", *([] if is_testbed else ["--source"])], text=True).strip()
+    if not built:
+        return NO_RESULT
+    place = [f"TIDEGATE={built}"] if is_testbed else [f"--chdir={built}", "CARGO_TARGET_DIR=target"]
+    done = subprocess.run(
+        ["env", *place, *command.split()], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace", check=False
+    )
+    record.next_log("replay").write_text(f"{command}\n{done.stdout}")
+    # The exit code is not enough, because the release may lack the test, or fail to build.
+    verdict, proof = (OLD, r"test result: FAILED|passed; failed: ") if done.returncode else (REGRESSION, r"[1-9]\d* passed")
+    return verdict if re.search(proof, done.stdout) and "no result:" not in done.stdout else NO_RESULT
+
+
+def judge(record: Record) -> bool:
+    """Prints the findings and their sum. Returns whether the last release has all of them, too."""
+    counts = Counter({REGRESSION: 0, OLD: 0, NO_RESULT: len(record.with_state(State.NOT_RUN))})
+    for section in record.with_state(State.FAILED):
+        log = record.logs(section)[-1].read_text(errors="replace")
+        for command in (found := findings(section, log)):
+            counts[verdict := replay(command, record)] += 1
+            print(f"{verdict:<11} {command}")
+        if not found or "(signal: " in log or "timed out" in record.latest(section).note:
+            counts[NO_RESULT] += 1
+            print(f"{NO_RESULT:<11} {section} has a failure that names no seed")
+    sums = [f"{name} {count}" for name, count in counts.items()] + [f"{name} skipped" for name in record.with_state(State.SKIPPED)]
+    print(f"the search with SEED={os.environ['SEED']} has found: {', '.join(sums)}")
+    return not counts[REGRESSION] and not counts[NO_RESULT]
