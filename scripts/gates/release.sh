@@ -7,7 +7,7 @@
 OLDER_RELEASES=(147c3c2f 310f9c88 f0696839 252ed7ba)
 
 # The first of the gate's seeds. The search draws another.
-RECORDED_SEED=1798949172000
+RECORDED_SEED=1798958076000
 
 # seeds COUNT: prints a range of seeds. A finding of the search is recorded by adding its seed to the section.
 seeds() { printf '%s-%s\n' "$SEED" "$((SEED + $1 - 1))"; }
