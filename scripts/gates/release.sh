@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # scripts/test.sh and its other files set the variables.
+# shellcheck shell=bash disable=SC2034,SC2154 # scripts/test.sh and its other files share the variables.
 # The sections of the release gate. plan.py has their order. Sourced by scripts/test.sh.
 #
 # Each section is one row of the gate's table. It has one test, or uses `each`, so that a failure hides no other one.
