@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from .plan import Stage
+from .plan import REAL_TIME, Stage, sections
 from .record import Record, Result, State
 
 # For a section to remove its containers after an interruption.
@@ -53,7 +53,7 @@ async def _execute(section: str, log: Path) -> Result:
         # `in_real_time` prints it after a failure.
         control = "".join(line for line in lines if line.startswith("control:"))
         note = f"{'timed out; ' * (code is None)}{'on a busy machine; ' * ('too busy' in control)}see {log.name}"
-        return Result(State.FAILED, seconds, note, is_in_real_time=bool(control) or code is None)
+        return Result(State.FAILED, seconds, note, is_in_real_time=section in sections(REAL_TIME) and (bool(control) or code is None))
     skips = dict.fromkeys(line.removeprefix("skipped: ") for line in lines if line.startswith("skipped: "))
     return Result(State.SKIPPED if skips else State.PASSED, seconds, "; ".join(skips))
 

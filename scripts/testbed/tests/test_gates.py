@@ -112,11 +112,21 @@ async def test_a_skip_does_not_undo_a_failure():
     assert record.with_state(State.FAILED) == ["lacking"]
 
 
-async def test_a_section_that_hangs_fails(monkeypatch):
+@pytest.mark.parametrize(("section", "may_be_repeated"), [("conduct", True), ("soak", False)])
+async def test_a_section_that_hangs_fails(monkeypatch, section, may_be_repeated):
     monkeypatch.setattr(runner, "TIMEOUT_S", 0.1)
-    record, run = gate("hanging")
+    write_script("scripts/test.sh", "exec sleep 1000")
+    record, run = gate(section)
     await run()
-    assert record.with_state(State.FAILED) == ["hanging"] and "timed out" in record.row("hanging")
+    assert record.with_state(State.FAILED) == [section] and "timed out" in record.row(section)
+    assert record.is_due(section) == may_be_repeated
+
+
+async def test_the_control_of_a_section_that_computes_is_no_failure_in_real_time():
+    write_script("scripts/test.sh", 'echo "control: an ordinary chain"; exit 1')
+    record, run = gate("more-chains")
+    await run()
+    assert not record.has_passed() and record.is_due("more-chains")
 
 
 async def test_no_section_in_real_time_begins_before_all_that_compute_have_ended():
