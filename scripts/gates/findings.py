@@ -48,9 +48,10 @@ def judge(record: Record) -> bool:
         for command in (found := findings(section, log)):
             counts[verdict := replay(command, record)] += 1
             print(f"{verdict:<11} {command}")
-        if not found or "(signal: " in log or "timed out" in record.latest(section).note:
+        # After these, the other seeds have no verdict.
+        if not found or re.search(r"\(signal: |seed \d+ has panicked", log) or "timed out" in record.latest(section).note:
             counts[NO_RESULT] += 1
-            print(f"{NO_RESULT:<11} {section} has a failure that names no seed")
+            print(f"{NO_RESULT:<11} {section} has a failure that no replay can excuse")
     sums = [f"{name} {count}" for name, count in counts.items()] + [f"{name} skipped" for name in record.with_state(State.SKIPPED)]
     print(f"the search with SEED={os.environ['SEED']} has found: {', '.join(sums)}")
     return not counts[REGRESSION] and not counts[NO_RESULT]

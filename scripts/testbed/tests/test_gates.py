@@ -175,8 +175,9 @@ def test_a_failure_without_a_seed_is_not_hidden_by_an_old_fault(capsys):
     ]
 
 
-def test_a_crash_is_not_hidden_by_an_old_fault(capsys):
-    log = "to replay: TIDEGATE_SIM_SEED=2 scripts/sim.sh 1 a_flaw\nprocess didn't exit successfully: (signal: 6, SIGABRT)\n"
+@pytest.mark.parametrize("crash", ["process didn't exit successfully: (signal: 6, SIGABRT)", "seed 9 has panicked"])
+def test_a_crash_is_not_hidden_by_an_old_fault(capsys, crash):
+    log = f"to replay: TIDEGATE_SIM_SEED=2 scripts/sim.sh 1 a_flaw\n{crash}\n"
     has_passed, lines = search_verdicts(capsys, "seeds", log)
     assert not has_passed and lines[-1].endswith("regression 0, old fault 1, no result 1")
 
@@ -184,7 +185,10 @@ def test_a_crash_is_not_hidden_by_an_old_fault(capsys):
 def test_a_search_whose_build_fails_has_no_result(capsys):
     assert search_verdicts(capsys, "debug", "error\n") == (
         False,
-        ["no result   debug has a failure that names no seed", "the search with SEED=7 has found: regression 0, old fault 0, no result 1"],
+        [
+            "no result   debug has a failure that no replay can excuse",
+            "the search with SEED=7 has found: regression 0, old fault 0, no result 1",
+        ],
     )
 
 

@@ -385,13 +385,14 @@ fn no_arrivals_leave_the_brokers_less_level_than_the_references() {
     for seed in &prompt.failed {
         println!("to replay: TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 no_arrivals");
     }
+    // First, so that the search learns the seeds of both kinds.
+    assert_only_listed_seeds_miss(&seeds, Scenario::generate, late.failed);
     let is_prompt_miss = |outcome: &Outcome| outcome.is_prompt && outcome.fails();
     assert!(
         prompt.failed.is_empty(),
         "{}",
         explain(Scenario::generate, &prompt.failed, is_prompt_miss)
     );
-    assert_only_listed_seeds_miss(&seeds, Scenario::generate, late.failed);
     let count = seeds.range().count() as u64;
     let pauses = u64::from(prompt.pauses.min(late.pauses));
     assert!(count < SEEDS || pauses > count.min(80) * 5 / 8, "both kinds were played");
