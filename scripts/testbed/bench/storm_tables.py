@@ -36,7 +36,8 @@ def readme_row(results: Results) -> str:
     if min(own) - max(haproxy) < LEAD_MIN:
         return ""
     title = f"{README_ROW_START}, of {IMPATIENT_CLIENTS} ([RSA-{COSTLY_KEY_BITS} key](docs/performance.md#impatient-clients))"
-    return f"{title} | {_range(haproxy)} ({_range(tuned)} if tuned) | **{_range(own)}** |\n"
+    # The column's head names the HAProxy of the other rows.
+    return f"{title} | {results.versions()['haproxy']}: {_range(haproxy)} ({_range(tuned)} if tuned) | **{_range(own)}** |\n"
 
 
 def _each_run(results: Results, column: str, figure: str) -> str:

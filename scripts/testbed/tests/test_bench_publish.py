@@ -203,7 +203,9 @@ def with_storms(tidegate: list[int], haproxy: list[int]) -> Results:
 def test_the_readme_has_the_storm_only_while_tidegate_leads_in_all_runs(tidegate: list[int], haproxy: list[int], repository: Path) -> None:
     readme, page, _ = (repository / name for name in PAGES)
     publish(with_storms([500, 500, 500], [55, 70, 0]), repository)
-    assert re.search(r"\|\n\| devices .*RSA-8192.* \| 0 to 70 \(499 to 500 if tuned\) \| \*\*500\*\* \|\n", readme.read_text())
+    assert re.search(
+        r"\|\n\| devices .*RSA-8192.* \| HAProxy 3 with A: 0 to 70 \(499 to 500 if tuned\) \| \*\*500\*\* \|\n", readme.read_text()
+    )
 
     publish(with_storms(tidegate, haproxy), repository)
     assert storm_tables.README_ROW_START not in readme.read_text()
