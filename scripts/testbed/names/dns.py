@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..process import Process
+from ..process import Process, run
 
 # The first name is delegated to the tier. The second has the addresses of all instances in the root zone.
 ZONE, STATIC_NAME = "mqtt.site.example", "static.site.example"
@@ -107,6 +107,9 @@ server:
   module-config: "iterator"
   qname-minimisation-strict: yes
   use-caps-for-id: yes
+remote-control:
+  control-enable: yes
+  control-interface: "{folder}/unbound.sock"
 """)
     (folder / "named.conf").write_text(f"""\
 options {{
@@ -132,3 +135,8 @@ hints.root({{ ['root.example.'] = '{ROOT}' }})
         Process(folder / "kresd.log", "kresd", "-n", "-c", str(folder / "kresd.conf"), str(folder)),
         Process(folder / "dnsmasq.log", "dnsmasq", "-d", "-C", "/dev/null", "-R", "-h", "-z", "-a", dnsmasq, *forwards),
     ]
+
+
+async def flush_unbound_servers(folder: Path) -> None:
+    """Makes Unbound forget which name servers have not answered. Its cached answers stay."""
+    await run("unbound-control", "-c", str(folder / "unbound.conf"), "flush_infra", "all")
