@@ -46,7 +46,11 @@ def judge(record: Record) -> bool:
     for section in record.with_state(State.FAILED):
         log = record.logs(section)[-1].read_text(errors="replace")
         for command in (found := findings(section, log)):
-            counts[verdict := replay(command, record)] += 1
+            verdict = replay(command, record)
+            # A whole test may stop at its first failure, and the release may fail it at another seed.
+            if verdict == OLD and f"to replay: {command}" not in log:
+                verdict = NO_RESULT
+            counts[verdict] += 1
             print(f"{verdict:<11} {command}")
         # After these, the other seeds have no verdict.
         if not found or re.search(r"\(signal: |seed \d+ has panicked", log) or "timed out" in record.latest(section).note:

@@ -175,6 +175,12 @@ def test_a_failure_without_a_seed_is_not_hidden_by_an_old_fault(capsys):
     ]
 
 
+def test_a_test_that_names_no_seed_is_not_excused_by_the_last_release(capsys, monkeypatch):
+    monkeypatch.setenv("SEED", "2")
+    has_passed, lines = search_verdicts(capsys, "seeds", "failures:\n    name::floor::the_name\n\n")
+    assert not has_passed and lines[0] == "no result   TIDEGATE_SIM_FROM=2 scripts/sim.sh 100 name::floor::the_name"
+
+
 @pytest.mark.parametrize("crash", ["process didn't exit successfully: (signal: 6, SIGABRT)", "seed 9 has panicked"])
 def test_a_crash_is_not_hidden_by_an_old_fault(capsys, crash):
     log = f"to replay: TIDEGATE_SIM_SEED=2 scripts/sim.sh 1 a_flaw\n{crash}\n"

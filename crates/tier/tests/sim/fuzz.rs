@@ -4,7 +4,7 @@ use crate::bans::ban;
 use crate::world::{Behaviour, Setup, World};
 use std::fmt::Write as _;
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 use tidegate_tier::orders::OrderEntry;
 
@@ -187,19 +187,16 @@ fn random_faults_break_no_invariant() {
     let (mut failed, mut refused, mut events, mut orders_checked) = (0, 0, 0, 0);
     for seed in seeds {
         let mut log = String::new();
-        match catch_unwind(AssertUnwindSafe(|| run(seed, &mut log))) {
-            Ok(world) => {
-                failed += world.clients.failed;
-                refused += world.clients.refused;
-                events += world.events;
-                orders_checked += world.links.checked;
-            }
-            Err(cause) => {
-                println!("{log}");
-                println!("to replay: TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 random_faults");
-                resume_unwind(cause);
-            }
-        }
+        let Ok(world) = catch_unwind(AssertUnwindSafe(|| run(seed, &mut log))) else {
+            println!("{log}");
+            println!("to replay: TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 random_faults");
+            // These words tell the search that the later seeds were not played.
+            panic!("seed {seed} has panicked");
+        };
+        failed += world.clients.failed;
+        refused += world.clients.refused;
+        events += world.events;
+        orders_checked += world.links.checked;
     }
     println!(
         "{events} events, {failed} failed connects, {refused} clients sent away, {orders_checked} words"
