@@ -99,7 +99,7 @@ class Reader:
         if self._has_emqx:
             return text
         (check,) = re.findall(r"replace the two lines for EMQX with `(.*?)`", section("Brokers discovered by DNS"))
-        return re.sub(r"(.* # for EMQX\n){2}", f"{check}\n", text).replace(" --emqx", "")
+        return re.sub(r"(.* # for EMQX: .*\n){2}", f"{check}\n", text).replace(" --emqx", "")
 
     async def type(self, command: str) -> str:
         status, lines = await self._shell.run(command)
