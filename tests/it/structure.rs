@@ -50,7 +50,7 @@ const CYCLES: [(&str, &[&str]); 9] = [
 ];
 
 /// `app` only builds. Whatever makes it longer has a place in a layer below.
-const APP_LINES_MAX: usize = 900;
+const APP_LINES_MAX: usize = 850;
 
 /// A file with more lines of code contains more than one idea.
 const LINES_MAX: usize = 600;
