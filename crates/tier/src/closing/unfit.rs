@@ -24,8 +24,8 @@ pub enum EvacuationKind {
 pub struct Evacuations {
     /// The kind of evacuation of each broker that reports one.
     pub kinds: BTreeMap<EndpointId, EvacuationKind>,
-    /// The error with which the API has refused the pool's key. While it is set, no evacuation can
-    /// be confirmed.
+    /// The error with which the API has refused the pool's key. The queries about evacuations go
+    /// on all the same.
     pub refused_key: Option<String>,
 }
 
