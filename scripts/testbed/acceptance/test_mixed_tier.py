@@ -294,14 +294,29 @@ class InstanceWithToken(Instance):
         return await http_get(self.host, ADMIN_PORT, path, self.config.with_name("admin.token").read_text())
 
 
+WEBSOCKET_LISTENERS = """
+[[listeners]]
+name = "ws"
+bind = "{host}:8083"
+protocol = "mqtt-ws"
+[[listeners]]
+name = "wss"
+bind = "{host}:8084"
+protocol = "mqtt-ws"
+tls = {{ cert = "server.crt", key = "server.key" }}
+"""
+
+
 class TierFromInit(Tidegate):
-    """Runs the files of `tidegate init`, unchanged."""
+    """Runs the files of `tidegate init`, with two listeners for WebSocket added as in the guide."""
 
     async def init(self):
         folder, brokers = self._folder / "tier", ",".join(endpoint.address for endpoint in self.endpoints)
         await run(self.binary, "init", str(folder), "--brokers", brokers, "--tier", ",".join(self.hosts))
         self.instances = [InstanceWithToken(f"lb-{number}", host, folder) for number, host in enumerate(self.hosts, 1)]
         self.processes = {index: instance.processes for index, instance in enumerate(self.instances)}
+        for instance in self.instances:
+            instance.write_config(instance.config.read_text() + WEBSOCKET_LISTENERS.format(host=instance.host))
 
     def _start_process(self, instance):
         self.instances[instance].spawn(self.binary)
@@ -396,14 +411,15 @@ class Watch:
 
 @pytest.mark.timed
 async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, released):
-    """Plain clients keep their one connection throughout. Those with TLS reconnect, and the brokers share no sessions, so a lost hold is a will."""
+    """Plain clients keep their one connection throughout, also over WebSocket.
+
+    Those with TLS reconnect, and the brokers share no sessions, so a lost hold is a will.
+    """
     site = Site(0, TierFromInit, Layout(INSTANCES, (1,) * 5), bed.folder)
     site.tier.binary = released
     await site.tier.init()
     async with site.running():
-        for transport, version, instance in itertools.product(
-            (Transport.TCP, Transport.TLS), (Version.V3_1_1, Version.V5), range(INSTANCES)
-        ):
+        for transport, version, instance in itertools.product(Transport, (Version.V3_1_1, Version.V5), range(INSTANCES)):
             for number in range(10):
                 site.add_client(ClientKind(has_will=True, retry_s=0.2, talks=number < 2, version=version, transport=transport), instance)
         await site.all_connected()
@@ -427,8 +443,9 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
                 new_history = await history(member)
                 assert {name: new_history[name][: len(points)] for name, points in old_history.items()} == old_history
                 assert old_events and old_events <= await events(member)
-                own_plain = sum(client.instance == instance for client in plain)
-                await eventually(lambda: member.get("clients?listener=mqtt"), lambda view: len(view["clients"]) == own_plain)
+                for listener, transport in (("mqtt", Transport.TCP), ("ws", Transport.WS)):
+                    own = sum(client.instance == instance and client.kind.transport == transport for client in plain)
+                    await eventually(lambda: member.get(f"clients?listener={listener}"), lambda view: len(view["clients"]) == own)
                 # Without the signal, it takes 15 minutes to close its clients with TLS.
                 old.send_signal(signal.SIGTERM)
                 await old.ended()
