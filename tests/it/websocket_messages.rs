@@ -240,7 +240,7 @@ async fn a_full_read_does_not_wait_for_the_rest_of_its_last_packet() {
     let (begun, rest) = packet.split_at(READ_BYTES - packet.len());
     let (mut client, mut broker) = site.join(Version::V311).await;
     site.send_at_once(&mut broker, &[&packet, begun].concat()).await;
-    client.expect(&[&packet, begun]).await;
+    client.expect(&[packet.as_slice(), begun]).await;
     broker.send(&[rest, b"\xd0\0"].concat()).await;
     client.expect(&[rest, b"\xd0\0"]).await;
 }
