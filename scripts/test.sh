@@ -100,7 +100,7 @@ scratch=$(mktemp -d)
 trap finish EXIT
 trap 'exit 130' INT TERM
 export TIDEGATE_SKIPS=$scratch/skips PYTEST_PLUGINS=testbed.machine
-printf 'Nothing is installed on this machine. What the tests need and do not find goes into %s.\n' "$TIDEGATE_TOOLS"
+printf 'The tests install nothing. Programs that they need and do not find are downloaded into %s.\n' "$TIDEGATE_TOOLS"
 case "$*" in
 "") quick_gate ;;
 --steady)
