@@ -148,7 +148,7 @@ async def open_played(accepted: asyncio.Queue[Stream], version: Version) -> tupl
 
 
 async def test_websockets_stay_intact_through_takeovers_in_the_middle_of_a_packet(bed, released):
-    if await version_of(released) < (0, 6, 0):
+    if await is_before_8d595452(released):
         pytest.skip("the first release moves connections only between packets")
     accepted = asyncio.Queue[Stream]()
     bed.cleanup.callback((await asyncio.start_server(lambda *ends: accepted.put_nowait(Stream(*ends)), A, 1883)).close)
