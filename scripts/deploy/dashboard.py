@@ -16,6 +16,9 @@ from grafana_foundation_sdk.models import dashboard
 FILE = pathlib.Path(__file__).resolve().parents[2] / "deploy/grafana/tidegate.json"
 # Settings of annotations that only Prometheus has.
 OF_PROMETHEUS = {"step", "titleFormat", "textFormat"}
+# Missing data is an outage for this tile. For the others it may be harmless, as in a tier without TLS.
+TILE_OF_AN_OUTAGE = "Instances that do not answer"
+RED, GREY = "dark-red", "#808080"
 
 Panel = dict[str, Any]
 
@@ -44,7 +47,21 @@ def timeline_faults(panel: Panel) -> Iterator[str]:
             yield f"the state {state['text']} has the colour of {healthy['text']}"
 
 
-RULES = {"state-timeline": timeline_faults}
+def tile_faults(panel: Panel) -> Iterator[str]:
+    """A tile shows the last value of a range, however old (fieldDisplay.ts).
+
+    Without a mapping, missing data and 0/0 get the colour of the first threshold step (displayProcessor.ts), which means healthy or expired.
+    """
+    if not all(target.get("instant") for target in panel["targets"]):
+        yield "without an instant query, it keeps its last value in an outage"
+    special = [mapping["options"] for mapping in panel["fieldConfig"]["defaults"].get("mappings", []) if mapping["type"] == "special"]
+    colours = [options["result"].get("color") for options in special if options["match"] == "null+nan"]
+    wanted = RED if panel["title"] == TILE_OF_AN_OUTAGE else GREY
+    if colours != [wanted]:
+        yield f"it needs a mapping that gives null and NaN the colour {wanted}"
+
+
+RULES = {"state-timeline": timeline_faults, "stat": tile_faults, "bargauge": tile_faults}
 
 
 def main():

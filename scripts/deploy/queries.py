@@ -1,7 +1,7 @@
 """Plays recorded incidents to the dashboard's queries and to the alert rules, with promtool; scripts/deploy/check-deploy.sh runs it.
 
-The dashboard has to count the devices that were connected, and to mark each restart and reload. The alerts and the dashboard have to name
-the brokers with the target labels that the Prometheus operator derives from the chart's monitors.
+The dashboard has to count the devices that were connected, to show an outage, and to mark each restart and reload. The alerts and the
+dashboard have to name the brokers with the target labels that the Prometheus operator derives from the chart's monitors.
 """
 
 import json
@@ -53,6 +53,58 @@ def counts_of_clients() -> Iterator[Json]:
             lasting = f"min_over_time(({error})[29s:15s])"
             checks.append(expect(f"max_over_time({lasting}[18m:15s]) < bool 0.1", "20m", {"{}": 1}))
         yield incident | {"promql_expr_test": checks}
+
+
+def given(values: dict[str, str], checks: list[Json]) -> Json:
+    """`values` has the samples of each series, 15 s apart."""
+    return {
+        "interval": "15s",
+        "input_series": [{"series": name, "values": text} for name, text in values.items()],
+        "promql_expr_test": checks,
+    }
+
+
+def tile(title: str, at: str, value: int | None) -> Json:
+    """None expects no data."""
+    return expect(panel_queries(title)[0], at, {} if value is None else {"{}": value})
+
+
+def outages() -> Iterator[Json]:
+    """Tier x leaves discovery after two minutes, and tier y after five. Without any instance, no tile may claim that all is well."""
+    values = {}
+    for tier, samples in (("x", 8), ("y", 20)):
+        target = f'job="tidegate",namespace="{tier}",instance="{tier}:9090"'
+        values[f"up{{{target}}}"] = f"1x{samples} stale"
+        values[f'tidegate_endpoint_state{{{target},pool="p",endpoint="b",state="up"}}'] = f"1x{samples} stale"
+        values[f"tidegate_connections_joined{{{target}}}"] = f"30x{samples} stale"
+    shown = {
+        "Instances that do not answer": (0, 1, None),
+        "Pools without a broker": (0, 0, None),
+        "Brokers out of use": (0, 0, None),
+        "Connected clients": (60, 30, None),
+    }
+    yield given(values, [tile(title, at, value) for title, row in shown.items() for at, value in zip(("1m", "4m", "6m"), row, strict=True)])
+
+    # The alert for the loss of all tiers has no namespace, and must not vanish when a tier is selected.
+    (table,) = (panel["targets"][0]["expr"] for panel in DASHBOARD["panels"] if panel["title"] == "Alerts")
+    down = 'ALERTS{alertname="TidegateTierDown",alertstate="firing"}'
+    of_other_tier = 'ALERTS{alertname="TidegateSpread",alertstate="firing",namespace="y"}'
+    yield given({down: "1x8", of_other_tier: "1x8"}, [expect(table.replace("$tier", "x"), "1m", {down: 1})])
+
+
+def pools_without_a_broker() -> Json:
+    """As for TidegateNoEndpoint: DNS has never had a broker for one pool, and the only broker of another one hangs."""
+    values = {
+        'tidegate_discovery_endpoints{instance="a",pool="unnamed"}': "0x8",
+        'tidegate_endpoint_state{instance="a",pool="hung",endpoint="b",state="up"}': "0x8",
+        'tidegate_endpoint_state{instance="a",pool="hung",endpoint="b",state="half_open"}': "1x8",
+        'tidegate_endpoint_last_resort{instance="a",pool="hung",endpoint="b"}': "1x8",
+        'tidegate_endpoint_state{instance="a",pool="on_trial",endpoint="c",state="half_open"}': "1x8",
+        'tidegate_endpoint_last_resort{instance="a",pool="on_trial",endpoint="c"}': "0x8",
+    }
+    (plot,) = panel_queries("Brokers that take clients")
+    usable = {'{pool="unnamed"}': 0, '{pool="hung"}': 0, '{pool="on_trial"}': 1}
+    return given(values, [tile("Pools without a broker", "1m", 2), expect(plot, "1m", usable)])
 
 
 def marks() -> Iterator[Json]:
@@ -109,7 +161,7 @@ def passes(tests: list[Json], rule_files: list[str]) -> bool:
 
 
 def main() -> int:
-    of_dashboard = passes([*counts_of_clients(), *marks()], [])
+    of_dashboard = passes([*counts_of_clients(), *outages(), pools_without_a_broker(), *marks()], [])
     of_monitors = passes(list(with_the_operator()), [str(ROOT / "deploy/prometheus/rules.yml")])
     return 0 if of_dashboard and of_monitors else 1
 
