@@ -61,7 +61,13 @@ def tile_faults(panel: Panel) -> Iterator[str]:
         yield f"it needs a mapping that gives null and NaN the colour {wanted}"
 
 
-RULES = {"state-timeline": timeline_faults, "stat": tile_faults, "bargauge": tile_faults}
+def plot_faults(panel: Panel) -> Iterator[str]:
+    """A filter such as `> 0`, or a quantile of few connects, leaves single values between gaps, and those have no line (TimeSeries/utils.ts)."""
+    if panel["fieldConfig"]["defaults"]["custom"]["showPoints"] == "never":
+        yield "without points, it hides a short incident in a long range"
+
+
+RULES = {"state-timeline": timeline_faults, "stat": tile_faults, "bargauge": tile_faults, "timeseries": plot_faults}
 
 
 def main():

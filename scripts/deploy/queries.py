@@ -107,15 +107,21 @@ def pools_without_a_broker() -> Json:
     return given(values, [tile("Pools without a broker", "1m", 2), expect(plot, "1m", usable)])
 
 
-def marks() -> Iterator[Json]:
-    """Each event gets one mark, wherever it falls between two steps of the query, and also after the instance was away."""
-    queries = {mark["name"]: mark for mark in DASHBOARD["annotations"]["list"]}
+def marks(step_minutes: int) -> Iterator[Json]:
+    """Each event gets a mark, wherever it falls between two steps of the query. Grafana lengthens the step with the range."""
+    step = f"{step_minutes}m"
+    queries = {mark["name"]: with_defaults(mark["expr"]).replace("$__interval", step) for mark in DASHBOARD["annotations"]["list"]}
+    moments = range(40, 40 + 4 * step_minutes)
+
     for name, metric in (("Restarts", "process_start_time_seconds"), ("Reloads", "tidegate_reloads_total")):
-        values = [f"1x{before} 2x40" for before in range(8, 12)] + ["1x8 stale _x12 2x40"]
-        series = [{"series": f'{metric}{{job="tidegate",instance="{number}"}}', "values": text} for number, text in enumerate(values)]
-        query = f"sum by (instance) (count_over_time(({with_defaults(queries[name]['expr'])})[10m:{queries[name]['step']}]))"
-        once = {f'{{instance="{number}"}}': 1 for number in range(len(values))}
-        yield {"interval": "15s", "input_series": series, "promql_expr_test": [expect(query, "10m", once)]}
+        # In the last one, the instance was away for three minutes.
+        changes = [f"1x{before} 2x80" for before in moments] + ["1x40 stale _x12 2x80"]
+        values = {f'{metric}{{job="tidegate",instance="{number}"}}': text for number, text in enumerate(changes)}
+        query = f"sum by (instance) (count_over_time(({queries[name]})[20m:{step}]))"
+        yield given(values, [expect(query, "20m", {f'{{instance="{number}"}}': 1 for number in range(len(changes))})])
+
+    values = {f'ALERTS{{alertname="TidegateInstanceFull",alertstate="firing",instance="{at}"}}': f"_x{at} 1 stale" for at in moments}
+    yield given(values, [expect(f"count(count_over_time(({queries['Alerts']})[20m:{step}]))", "20m", {"{}": len(values)})])
 
 
 def target_labels(endpoint: Json) -> dict[str, str]:
@@ -161,7 +167,7 @@ def passes(tests: list[Json], rule_files: list[str]) -> bool:
 
 
 def main() -> int:
-    of_dashboard = passes([*counts_of_clients(), *outages(), pools_without_a_broker(), *marks()], [])
+    of_dashboard = passes([*counts_of_clients(), *outages(), pools_without_a_broker(), *marks(1), *marks(5)], [])
     of_monitors = passes(list(with_the_operator()), [str(ROOT / "deploy/prometheus/rules.yml")])
     return 0 if of_dashboard and of_monitors else 1
 
