@@ -107,6 +107,15 @@ def pools_without_a_broker() -> Json:
     return given(values, [tile("Pools without a broker", "1m", 2), expect(plot, "1m", usable)])
 
 
+def instances_heard() -> Iterator[Json]:
+    """The old processes of an upgrade are members, too, but each of the three instances still has two others."""
+    (query,) = panel_queries("Other instances that each instance hears")
+    upgrades = [incident for incident in INCIDENTS if has_series(incident, '.*state="leaving"') and has_series(incident, DEVICES)]
+    assert upgrades, "no recording has an upgrade of a tier"
+    for incident in upgrades:
+        yield incident | {"promql_expr_test": [expect(query, "10m", {f'{{instance="lb-{number}:9090"}}': 2 for number in (1, 2, 3)})]}
+
+
 def marks(step_minutes: int) -> Iterator[Json]:
     """Each event gets a mark, wherever it falls between two steps of the query. Grafana lengthens the step with the range."""
     step = f"{step_minutes}m"
@@ -167,7 +176,7 @@ def passes(tests: list[Json], rule_files: list[str]) -> bool:
 
 
 def main() -> int:
-    of_dashboard = passes([*counts_of_clients(), *outages(), pools_without_a_broker(), *marks(1), *marks(5)], [])
+    of_dashboard = passes([*counts_of_clients(), *outages(), pools_without_a_broker(), *instances_heard(), *marks(1), *marks(5)], [])
     of_monitors = passes(list(with_the_operator()), [str(ROOT / "deploy/prometheus/rules.yml")])
     return 0 if of_dashboard and of_monitors else 1
 
