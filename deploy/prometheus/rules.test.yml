@@ -12,6 +12,35 @@ tests:
         eval_time: 10m
         exp_samples: [{labels: '{alertname="TidegateTierDown"}', value: 1}]
 
+  # Of three tiers, x leaves discovery, the static targets of y stop answering, and z replaces its only pod. Nobody brings x back.
+  - interval: 15s
+    input_series:
+      - {series: 'up{job="tidegate",namespace="x",instance="a:9090"}', values: '1x8 stale'}
+      - {series: 'up{job="tidegate",namespace="y",instance="b:9090"}', values: '1x8 0x40 1x260'}
+      - {series: 'up{job="tidegate",namespace="y",instance="c:9090"}', values: '1x8 0x40 1x260'}
+      - {series: 'up{job="tidegate",namespace="z",instance="d:9090"}', values: '1x80 stale'}
+      - {series: 'up{job="tidegate",namespace="z",instance="e:9090"}', values: '_x83 1x220'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, namespace, severity) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="TidegateTierDown",namespace="x",severity="critical"}', value: 1}
+          - {labels: '{alertname="TidegateTierDown",namespace="y",severity="critical"}', value: 1}
+      - {expr: 'count_over_time(ALERTS{alertstate="firing",namespace="z"}[1h])', eval_time: 1h}
+      - {expr: ALERTS, eval_time: 65m}
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: TidegateTierDown
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: x}
+            exp_annotations:
+              summary: "no instance of tidegate answers in x"
+              description: >-
+                If clients cannot connect either, log in to an instance and run `systemctl status tidegate`. Otherwise Prometheus does not
+                reach or find the instances: see its targets.
+              page: "#instances"
+              manual: docs/troubleshooting.md#failure-behaviour
+
   # A failed instance has left DNS, so it is no longer a target. The other tier is well, and one of its members has said goodbye.
   - interval: 15s
     input_series:

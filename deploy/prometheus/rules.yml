@@ -15,12 +15,17 @@ groups:
       # Clients cannot connect.
 
       # If targets come from DNS, a failed instance is no longer a target, so it has no `up` series with 0.
+      # The second part finds one tier among several. Only its past shows that it should be there, so a tier without targets counts for an hour.
       - alert: TidegateTierDown
-        expr: absent(up{job="tidegate"} == 1)
+        expr: |
+          absent(up{job="tidegate"} == 1)
+          or
+          (group by (namespace) (last_over_time(up{job="tidegate"}[1h])) unless on (namespace) up{job="tidegate"} == 1)
+          and on () up{job="tidegate"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "no instance of tidegate answers"
+          summary: "no instance of tidegate answers{{ with $labels.namespace }} in {{ . }}{{ end }}"
           description: >-
             If clients cannot connect either, log in to an instance and run `systemctl status tidegate`. Otherwise Prometheus does not reach
             or find the instances: see its targets.
@@ -29,7 +34,7 @@ groups:
 
       # A reboot takes less than two minutes.
       - alert: TidegateInstanceDown
-        expr: up{job="tidegate"} == 0 unless on () absent(up{job="tidegate"} == 1)
+        expr: up{job="tidegate"} == 0 and on (namespace) up{job="tidegate"} == 1
         for: 2m
         labels: {severity: critical}
         annotations:
