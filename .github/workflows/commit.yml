@@ -1,4 +1,4 @@
-# The commit gate, and beside it a short job that finds the usual mistakes sooner.
+# The commit gate. Beside it, a short job finds the usual mistakes sooner, and another one checks the code with the oldest Rust.
 name: commit
 
 on:
@@ -32,6 +32,24 @@ jobs:
       - run: ./scripts/test.sh clippy
       # With CI=true, a test that is skipped for lack of privileges would fail this job. The gate runs those.
       - run: env --unset=CI ./scripts/test.sh tests
+
+  # The same check as the section `oldest` of the release gate.
+  oldest:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install the compiler that Cargo.toml names as the oldest
+        run: |
+          version=$(sed -n '/^rust-version = /{s/[^0-9.]//gp;q}' Cargo.toml)
+          rustup toolchain install "${version:?}" --profile minimal --no-self-update
+          rustup default "$version"
+      - uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: cargo check --locked --workspace --all-targets --features simulation
 
   gate:
     runs-on: ubuntu-24.04
