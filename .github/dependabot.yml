@@ -6,13 +6,16 @@ updates:
   - package-ecosystem: cargo
     # Together, because the fuzz targets must have the libraries that ship.
     directories: ["/", "/fuzz"]
+    # Only versions that the manifests allow. A changed manifest would leave the other lock file stale, and a breaking update needs a person.
+    # Ignoring "semver-major" instead would still let 0.12 become 0.13.
+    versioning-strategy: lockfile-only
     schedule:
       interval: monthly
     commit-message:
       prefix: deps
     groups:
       crates:
-        update-types: [minor, patch]
+        patterns: ["*"]
     # Pinned on purpose; the manifests and deny.toml have the reasons.
     ignore:
       - dependency-name: bincode
