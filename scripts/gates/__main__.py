@@ -27,12 +27,12 @@ def clean_commit() -> str:
     return commit
 
 
-async def run(stages: list[plan.Stage], record: Record) -> None:
+async def run(stages: list[plan.Stage], record: Record, kept: list[str]) -> None:
     def check_source() -> None:
         if clean_commit() != record.folder.name:
             raise GateError(f"the checkout is no longer at {record.folder.name}")
 
-    running = asyncio.create_task(runner.run(stages, record, check_source))
+    running = asyncio.create_task(runner.run(stages, record, check_source, kept))
     for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         # nohup ignores the last one.
         if stop != signal.SIGHUP or signal.getsignal(stop) != signal.SIG_IGN:
@@ -59,7 +59,7 @@ def main(is_search: bool) -> bool:
         except BlockingIOError:
             raise GateError("the gate or the search is already running in this checkout") from None
         print(f"the logs go to {folder}; SEED={os.environ['SEED']} ./scripts/test.sh SECTION repeats a section")
-        asyncio.run(run(stages, record))
+        asyncio.run(run(stages, record, findings.kept_sections(record) if is_search else []))
     print("", *map(record.row, plan.sections(stages)), "", f"logs: {folder}", sep="\n")
     if is_search:
         return findings.judge(record)

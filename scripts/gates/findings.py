@@ -24,6 +24,18 @@ def findings(section: str, log: str) -> list[str]:
     return found + [WHOLE_TESTS[section].format(seed=os.environ["SEED"], test=test) for test in unnamed]
 
 
+def has_all_findings(record: Record, section: str) -> bool:
+    """Whether a failed section has played all its seeds. After a failed build, a crash or a timeout, some have no verdict."""
+    log = record.latest_output(section)
+    has_ended_early = re.search(r"\(signal: |seed \d+ has panicked", log) or "timed out" in record.latest(section).note
+    return bool(findings(section, log)) and not has_ended_early
+
+
+def kept_sections(record: Record) -> list[str]:
+    """Returns the failed sections that a resumed search does not repeat, because the same seeds would give the same findings."""
+    return [section for section in record.with_state(State.FAILED) if has_all_findings(record, section)]
+
+
 def replay(command: str, record: Record) -> str:
     """The testbed of this commit takes the release's binary. A test in Rust runs in the release's source."""
     is_testbed = command.startswith("scripts/testbed.sh ")
@@ -44,16 +56,15 @@ def judge(record: Record) -> bool:
     """Prints the findings and their sum. Returns whether the last release has all of them, too."""
     counts = Counter({REGRESSION: 0, OLD: 0, NO_RESULT: len(record.with_state(State.NOT_RUN))})
     for section in record.with_state(State.FAILED):
-        log = record.logs(section)[-1].read_text(errors="replace")
-        for command in (found := findings(section, log)):
+        log = record.latest_output(section)
+        for command in findings(section, log):
             verdict = replay(command, record)
             # A whole test may stop at its first failure, and the release may fail it at another seed.
             if verdict == OLD and f"to replay: {command}" not in log:
                 verdict = NO_RESULT
             counts[verdict] += 1
             print(f"{verdict:<11} {command}")
-        # After these, the other seeds have no verdict.
-        if not found or re.search(r"\(signal: |seed \d+ has panicked", log) or "timed out" in record.latest(section).note:
+        if not has_all_findings(record, section):
             counts[NO_RESULT] += 1
             print(f"{NO_RESULT:<11} {section} has a failure that no replay can excuse")
     sums = [f"{name} {count}" for name, count in counts.items()] + [f"{name} skipped" for name in record.with_state(State.SKIPPED)]

@@ -20,6 +20,8 @@ class Result(NamedTuple):
     note: str = ""
     # A test in real time has failed, and not a build before it.
     is_in_real_time: bool = False
+    # The name of its log. A later log may be that of an interrupted run.
+    log: str = ""
 
 
 class Record:
@@ -55,6 +57,11 @@ class Record:
     def logs(self, section: str) -> list[Path]:
         return sorted(self.folder.glob(f"{section}.*.log"))
 
+    def latest_output(self, section: str) -> str:
+        """Returns the log of the result that counts."""
+        name = self.latest(section).log
+        return (self.folder / name if name else self.logs(section)[-1]).read_text(errors="replace")
+
     def next_log(self, section: str) -> Path:
         return self.folder / f"{section}.{len(self.logs(section)) + 1:02}.log"
 
@@ -65,7 +72,7 @@ class Record:
         return not self.with_state(State.FAILED) and not self.with_state(State.NOT_RUN)
 
     def row(self, section: str) -> str:
-        state, seconds, note, _ = self.latest(section)
+        state, seconds, note, *_ = self.latest(section)
         if unfinished := len(self.logs(section)) - len(self._results(section)):
             note = f"{note} (unfinished runs: {unfinished})".lstrip()
         return f"{section:<16} {state:<8} {f'{seconds} s' if seconds else '':>7}  {note}".rstrip()

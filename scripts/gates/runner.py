@@ -6,7 +6,7 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from pathlib import Path
 
 from .plan import REAL_TIME, Stage, sections
@@ -18,11 +18,13 @@ CLEAN_UP_S = 90
 TIMEOUT_S = 3 * 3600
 
 
-async def run(plan: list[Stage], record: Record, check_source: Callable[[], None]) -> None:
-    """`check_source` raises if the source is no longer that of the record."""
+async def run(plan: list[Stage], record: Record, check_source: Callable[[], None], kept: Container[str] = ()) -> None:
+    """`check_source` raises if the source is no longer that of the record. The `kept` sections do not run, even if they are due."""
 
     async def run_lane(lane: list[str]) -> None:
         for section in filter(record.is_due, lane):
+            if section in kept:
+                continue
             print(f"{section:<16} begins")
             result = await _execute(section, record.next_log(section))
             check_source()
@@ -53,7 +55,8 @@ async def _execute(section: str, log: Path) -> Result:
         # `in_real_time` prints it after a failure.
         control = "".join(line for line in lines if line.startswith("control:"))
         note = f"{'timed out; ' * (code is None)}{'on a busy machine; ' * ('too busy' in control)}see {log.name}"
-        return Result(State.FAILED, seconds, note, is_in_real_time=section in sections(REAL_TIME) and (bool(control) or code is None))
+        is_in_real_time = section in sections(REAL_TIME) and (bool(control) or code is None)
+        return Result(State.FAILED, seconds, note, is_in_real_time, log.name)
     skips = dict.fromkeys(line.removeprefix("skipped: ") for line in lines if line.startswith("skipped: "))
     return Result(State.SKIPPED if skips else State.PASSED, seconds, "; ".join(skips))
 

@@ -198,6 +198,50 @@ def test_a_search_whose_build_fails_has_no_result(capsys):
     )
 
 
+async def test_an_interrupted_repetition_does_not_replace_the_log_of_a_crash(capsys):
+    finding = "to replay: scripts/testbed.sh chains 2"
+    write_script("scripts/package/build-released.sh", "echo old-binary")
+    write_script("scripts/testbed.sh", 'echo "0 of 1 passed; failed: 2"; exit 1')
+    write_script("scripts/test.sh", f'echo "{finding}"; echo "seed 9 has panicked"; exit 1')
+    record, run = gate("conduct")
+    await run()
+    record.next_log("conduct").write_text(f"{finding}\n")
+
+    assert not findings.judge(record)
+    assert capsys.readouterr().out.endswith("old fault 1, no result 1\n")
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="git is missing; install it")
+def test_a_resumed_search_keeps_its_findings_and_repeats_what_has_no_verdict():
+    def run(*options):
+        Path("ran").write_text("")
+        return subprocess.run([sys.executable, "-m", "gates", *options], capture_output=True, text=True, check=False).stdout
+
+    write_script("scripts/package/build-released.sh", "echo old-binary")
+    write_script("scripts/testbed.sh", 'echo "0 of 1 passed; failed: 2"; exit 1')
+    write_script(
+        "scripts/test.sh",
+        """echo "$1" >>ran
+case $1 in
+conduct) echo "to replay: scripts/testbed.sh chains 2"; exit 1 ;;
+seeds) test -e mended || { echo "to replay: scripts/testbed.sh chains 3"; echo "(signal: 9, SIGKILL)"; exit 1; } ;;
+helpers) test -e mended ;;
+esac""",
+    )
+    Path(".gitignore").write_text("target\nran\nmended\n")
+    subprocess.run("git init -q && git add . && git -c user.name=test -c user.email=test commit -qm test", shell=True, check=True)
+    assert run("--search").endswith("regression 0, old fault 2, no result 2\n")
+
+    Path("mended").touch()
+    assert run("--search").endswith("regression 0, old fault 1, no result 0\n")
+    assert ran() == ["helpers", "seeds"]
+
+    # The release gate excuses no finding, so it tries again.
+    run()
+    run()
+    assert ran() == ["conduct"]
+
+
 @pytest.mark.skipif(not shutil.which("git"), reason="git is missing; install it")
 def test_a_result_holds_only_for_its_commit_without_changes():
     def verdict(*options):
