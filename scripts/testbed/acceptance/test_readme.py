@@ -24,6 +24,15 @@ COMMANDS_MAX = 6
 # Beside 1883 and the API. A broker on the same host has them on all addresses.
 PORTS_OF_EMQX = (8883, 8083, 8084)
 PORT_OF_PROMETHEUS = 9090
+# The headings of the recipes.
+TRIAL, IMPORT, DISCOVERY = "High availability with DNS round-robin", "Come from HAProxy or NGINX", "Brokers discovered by DNS"
+HAPROXY_CFG = """\
+listen mqtt
+    mode tcp
+    bind *:1883
+    balance leastconn
+    server broker 127.0.0.1:1883 check
+"""
 
 
 @pytest.fixture
@@ -93,16 +102,23 @@ class Reader:
     def __init__(self, shell: bash.Shell, has_emqx: bool) -> None:
         self._shell = shell
         self._has_emqx = has_emqx
+        # The lines that commands and background jobs have printed.
+        self.screen: list[str] = []
 
     def adapted(self, text: str) -> str:
         """Returns a command or a configuration with the edits that the README asks for if the broker is not EMQX."""
         if self._has_emqx:
             return text
-        (check,) = re.findall(r"replace the two lines for EMQX with `(.*?)`", section("Brokers discovered by DNS"))
+        (check,) = re.findall(r'replace both lines marked "for EMQX" with `(.*?)`', section(DISCOVERY))
         return re.sub(r"(.* # for EMQX: .*\n){2}", f"{check}\n", text).replace(" --emqx", "")
 
-    async def type(self, command: str) -> str:
+    async def _run(self, command: str) -> tuple[int, list[str]]:
         status, lines = await self._shell.run(command)
+        self.screen += lines
+        return status, lines
+
+    async def type(self, command: str) -> str:
+        status, lines = await self._run(command)
         assert status == 0, (command, lines)
         return "\n".join(lines)
 
@@ -113,7 +129,11 @@ class Reader:
         def matches(result: tuple[int, list[str]]) -> bool:
             return result[0] == 0 and all(re.search(pattern, "\n".join(result[1])) for pattern in patterns)
 
-        await eventually(lambda: self._shell.run(command), matches)
+        await eventually(lambda: self._run(command), matches)
+
+    async def see_published(self, message: str) -> None:
+        """Publishes on the topic of the will, until the recipe's subscriber prints the message."""
+        await eventually(lambda: self._run(f"mosquitto_pub -t sensor/will -m '{message}'"), lambda _: message in self.screen)
 
     async def stop_all(self, command: str) -> None:
         await self.type(command)
@@ -140,32 +160,43 @@ async def reader(bed: Bed, has_namespace: bool, request: pytest.FixtureRequest) 
         yield Reader(shell, has_emqx)
 
 
-async def test_a_client_with_tls_fails_over_in_the_tier_of_the_readme(reader: Reader) -> None:
-    (*start, client), (export, crash, top, why, stop) = steps_of("High availability with DNS round-robin")
-    for command in (*start, export):
+async def watch_a_will(reader: Reader, init: str) -> None:
+    """Plays the first recipe with the files that this command writes."""
+    (first, *start), (*clients, stop, wait, why), (crash, pause, why_again, end) = steps_of(TRIAL)
+    for command in (init, *(command.replace(first.split()[2], init.split()[2]) for command in start)):
         await reader.type(reader.adapted(command))
     await reader.until("tidegate members", r"(?s)( alive .*){3}")
-    await reader.type(client)
-    await reader.until("tidegate clients --wide", r"sensor .* lb-1 .* mqtts ")
+    for command in clients:
+        await reader.type(command)
+    await reader.until("tidegate clients --wide", r"sensor .* lb-1 ")
+    await reader.see_published("before the stop")
+
+    await reader.type(stop)
+    await reader.type(wait)
+
+    await reader.until("tidegate clients --wide", r"sensor .* lb-2 ")
+    await reader.until(why, "lb-2")
+    # The instance has exited, so a will would have come before this message.
+    await reader.see_published("after the stop")
+    assert reader.screen.count("offline") == 0
 
     await reader.type(crash)
+    await reader.type(pause)
 
-    await reader.until("tidegate clients --wide", r"sensor .* lb-2 .* mqtts ")
-    await reader.until(top, "lb-2", "lb-3")
-    await reader.until(why, "lb-2")
-    await reader.until("mosquitto_sub -t test -C 1 -W 5", "hello")
-    await reader.stop_all(stop)
+    await reader.until("tidegate clients --wide", r"sensor .* lb-3 ")
+    await reader.until(why_again, "lb-3")
+    await reader.see_published("after the crash")
+    assert reader.screen.count("offline") == 1
+    await reader.stop_all(end)
+    reader.screen.clear()
 
 
-@pytest.mark.parametrize("names", ["as_written", "localhost"])
-async def test_the_configuration_of_the_readme_discovers_a_broker_and_serves_tls(bed: Bed, reader: Reader, names: str) -> None:
+async def serve_tls_by_dns(bed: Bed, reader: Reader, names: str) -> None:
     def named(text: str) -> str:
         return re.sub(r"\w+\.internal", "localhost", text) if names == "localhost" else text
 
-    bed.write("tidegate.toml", reader.adapted(named(*blocks("Brokers discovered by DNS", "toml"))))
-    ((*start, client, top, stop),) = steps_of("Brokers discovered by DNS")
-    # The previous use has left these.
-    await reader.type("echo other >token && export TIDEGATE_ADMIN=http://127.0.0.3:29090 TIDEGATE_TOKEN_FILE=token")
+    bed.write("tidegate.toml", reader.adapted(named(*blocks(DISCOVERY, "toml"))))
+    ((*start, client, top, stop),) = steps_of(DISCOVERY)
     for command in start:
         await reader.type(named(command))
 
@@ -174,17 +205,31 @@ async def test_the_configuration_of_the_readme_discovers_a_broker_and_serves_tls
     await reader.stop_all(stop)
 
 
+async def test_the_recipes_of_the_readme_work_in_a_row_and_show_a_will_only_after_a_crash(bed: Bed, reader: Reader) -> None:
+    bed.write("haproxy.cfg", HAPROXY_CFG)
+    ((on_loopback, on_three_hosts),) = steps_of(IMPORT)
+
+    await watch_a_will(reader, steps_of(TRIAL)[0][0])
+    await watch_a_will(reader, on_loopback)
+    await reader.type(reader.adapted(on_three_hosts))
+    await serve_tls_by_dns(bed, reader, "as_written")
+
+
+async def test_the_configuration_of_the_readme_works_by_itself_on_one_host(bed: Bed, reader: Reader) -> None:
+    await serve_tls_by_dns(bed, reader, "localhost")
+
+
 def test_the_examples_of_the_readme_keep_clients_off_an_emqx_that_starts() -> None:
     """Only the HTTP check does: a starting node answers an MQTT check before it can check logins."""
-    (configuration,) = blocks("Brokers discovered by DNS", "toml")
+    (configuration,) = blocks(DISCOVERY, "toml")
     assert tomllib.loads(configuration)["pools"]["brokers"]["health"]["probe"] == "http"
-    for heading in ("High availability with DNS round-robin", "Come from HAProxy or NGINX"):
-        assert "--emqx" in steps_of(heading)[0][0].split()
+    for heading in (TRIAL, IMPORT):
+        assert all("--emqx" in command.split() for command in steps_of(heading)[0] if command.startswith("tidegate init"))
         assert "With another broker, leave out `--emqx`." in section(heading)
 
 
 def test_the_import_of_the_readme_is_the_one_that_the_test_of_the_guide_runs() -> None:
-    ((command,),) = steps_of("Come from HAProxy or NGINX")
+    ((_, command),) = steps_of(IMPORT)
     assert f"\n$ {command}\n" in (REPOSITORY / "docs/guide/4-haproxy-and-nginx.md").read_text()
 
 
