@@ -146,8 +146,8 @@ impl Lifecycle {
         self.registries.iter().map(|registry| registry.open()).sum()
     }
 
-    /// Whether there are connections, or brokers' connections that are held for wills. An instance
-    /// that is about to stop, too, may still take a client back, and one that has just fallen
+    /// Whether there are connections, or brokers' connections that are held for wills or that their
+    /// brokers are about to close. An instance that is about to stop, too, may still take a client back, and one that has just fallen
     /// silent may have done so.
     fn is_needed(&self, others_serve: bool) -> bool {
         let may_be_back = || {
@@ -155,7 +155,7 @@ impl Lifecycle {
                 || self.wills.awaits_verdict()
                 || self.tier.view().borrow().members.iter().any(is_just_lost)
         };
-        self.open() > 0 || self.wills.held() > 0 && may_be_back()
+        self.open() > 0 || self.wills.is_parting() || self.wills.held() > 0 && may_be_back()
     }
 
     fn enter(&self, phase: InstancePhase) {

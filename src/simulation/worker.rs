@@ -20,6 +20,7 @@ use tidegate_relay::relay::socketless::{
 use tidegate_relay::relay::{
     AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
 };
+use tidegate_relay::wills::Wills;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::balance::WAIT_MAX;
 use tidegate_tier::endpoint::EndpointId;
@@ -293,7 +294,7 @@ impl BrokerLink for SimulatedLink {
         self.login.iter().for_each(Login::reset_on_close);
     }
 
-    fn leave(&mut self) {}
+    fn leave(&mut self, _: &Wills) {}
 
     fn late_answer(&mut self, has_client_ended: bool) -> LateAnswer {
         let mut login = self.login.take().expect("a CONNECT was sent");

@@ -1,15 +1,17 @@
 //! What a broker with `transport = "ws"` gets last. EMQX drops the packets that arrive together
-//! with a close frame.
+//! with a close frame, and can drop a DISCONNECT that the end of the stream follows at once.
 
 use crate::manual_broker::{CONNACK, any, reset};
 use crate::rig::{Rig, http_request};
-use crate::support::packet::{Connect, Version, publish};
+use crate::support::packet::{Connect, Version, connack, publish};
 use crate::support::wait::within;
 use crate::websocket::{REQUEST, frame};
 use futures_util::{SinkExt as _, StreamExt as _};
 use std::io;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::Instant;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::{ErrorResponse, Request, Response};
 use tokio_tungstenite::tungstenite::protocol::Message;
@@ -27,11 +29,16 @@ impl Setup {
     async fn start() -> Self {
         let broker = TcpListener::bind(any()).await.unwrap();
         let endpoints = [broker.local_addr().unwrap()];
-        Self { broker, rig: Rig::start_with(&endpoints, "", "transport = \"ws\"", WS_LISTENER) }
+        let more = format!("{WS_LISTENER}\n[drain]\ndelay = '0s'\ngrace = '0s'");
+        Self { broker, rig: Rig::start_with(&endpoints, "", "transport = \"ws\"", &more) }
     }
 
-    /// Returns the client's socket after the CONNACK, and the broker's.
-    async fn join(&self, listener: &str, bytes: &[u8]) -> (TcpStream, WebSocketStream<TcpStream>) {
+    /// Returns the client's socket, and the broker's after it has read the CONNECT.
+    async fn log_in(
+        &self,
+        listener: &str,
+        bytes: &[u8],
+    ) -> (TcpStream, WebSocketStream<TcpStream>) {
         #[expect(clippy::unnecessary_wraps, reason = "the signature is tungstenite's")]
         fn as_mqtt(_: &Request, mut response: Response) -> Result<Response, ErrorResponse> {
             response.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().unwrap());
@@ -47,6 +54,12 @@ impl Setup {
             }
         };
         next(&mut socket).await.expect("a CONNECT");
+        (client, socket)
+    }
+
+    /// Returns the client's socket after the CONNACK, and the broker's.
+    async fn join(&self, listener: &str, bytes: &[u8]) -> (TcpStream, WebSocketStream<TcpStream>) {
+        let (mut client, mut socket) = self.log_in(listener, bytes).await;
         socket.send(Message::binary(CONNACK)).await.unwrap();
         let mut received = Vec::new();
         while !received.ends_with(CONNACK) {
@@ -75,13 +88,70 @@ async fn next(socket: &mut WebSocketStream<TcpStream>) -> Option<Message> {
     within("a frame or the end", message).await.unwrap()
 }
 
+/// Plays a broker that closes its side after these packets.
 async fn assert_ends_with_only(mut socket: WebSocketStream<TcpStream>, packets: &[u8]) {
     let mut received = Vec::new();
     while let Some(message) = next(&mut socket).await {
         assert!(message.is_binary(), "{message:?}");
         received.extend_from_slice(&message.into_data());
+        if received == packets {
+            socket.get_mut().shutdown().await.unwrap();
+        }
     }
     assert_eq!(received, packets);
+}
+
+/// Plays a broker that never closes. `began` is before tidegate has sent the DISCONNECT.
+async fn assert_has_time_to_close(mut socket: WebSocketStream<TcpStream>, began: Instant) {
+    assert_eq!(next(&mut socket).await, Some(Message::binary(DISCONNECT)));
+    assert_eq!(next(&mut socket).await, None);
+    assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
+}
+
+async fn leave_when_closed(mut client: TcpStream) {
+    within("the end", client.read_to_end(&mut Vec::new())).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_broker_closes_first_after_the_disconnect_of_a_hold() {
+    let setup = Setup::start().await;
+    let (client, held) = setup.join("mqtt", &connect()).await;
+    setup.rig.post("/api/v1/clients/orderly/kick").await;
+    leave_when_closed(client).await;
+    setup.rig.wait_closed("mqtt", "kicked", 1.0).await;
+    let (connect, began) = (connect(), Instant::now());
+    tokio::join!(setup.join("mqtt", &connect), assert_has_time_to_close(held, began));
+}
+
+#[tokio::test]
+async fn the_broker_closes_first_after_the_disconnect_of_a_client() {
+    let setup = Setup::start().await;
+    let (mut client, socket) = setup.join_by_websocket().await;
+    let began = Instant::now();
+    client.write_all(&[frame(0x82, DISCONNECT), frame(0x88, b"")].concat()).await.unwrap();
+    tokio::join!(leave_when_closed(client), assert_has_time_to_close(socket, began));
+}
+
+#[tokio::test]
+async fn the_broker_closes_first_after_the_disconnect_of_a_login_that_its_client_has_left() {
+    let setup = Setup::start().await;
+    let (client, socket) = setup.log_in("mqtt", &connect()).await;
+    let began = Instant::now();
+    reset(client);
+    assert_has_time_to_close(socket, began).await;
+}
+
+#[tokio::test]
+async fn a_shutdown_lets_the_broker_close_first_after_the_disconnect_for_a_client() {
+    let setup = Setup::start().await;
+    let without_will = Connect::new(Version::V5, "orderly").bytes();
+    let (mut client, mut socket) = setup.log_in("mqtt", &without_will).await;
+    let accepted = connack(Version::V5, 0);
+    socket.send(Message::binary(accepted.clone())).await.unwrap();
+    within("CONNACK", client.read_exact(&mut vec![0; accepted.len()])).await.unwrap();
+    let began = Instant::now();
+    setup.rig.drain();
+    tokio::join!(leave_when_closed(client), assert_has_time_to_close(socket, began));
 }
 
 #[tokio::test]

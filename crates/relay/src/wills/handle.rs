@@ -30,6 +30,7 @@ use tidegate_tier::wills::{
 };
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 /// The longest that a CONNECT waits for the end of its client's hold.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -62,6 +63,8 @@ pub struct Wills {
     pub(super) lookups: LookupQueue,
     /// The tasks of the thread that keeps the held connections.
     pub(super) tasks: Tasks,
+    /// Counts the tasks that wait for a broker to close a connection without a hold.
+    pub(super) parting: TaskTracker,
     pub(super) signals: WillSignals,
     to_members: mpsc::Sender<(SocketAddr, HolderMessage)>,
 }
@@ -219,6 +222,7 @@ impl Wills {
             host,
             lookups: LookupQueue(lookups),
             tasks,
+            parting: TaskTracker::new(),
             signals: WillSignals::default(),
             to_members,
         })

@@ -17,6 +17,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tidegate_brokers::pool::Slot;
 use tidegate_runtime::clock::now;
+use tidegate_tier::closing::goodbye::FirstClose;
 use tidegate_tier::wills::HoldEnding;
 use tidegate_tier::wills::table::HoldOutcome;
 use tidegate_wire::buffers::{ReadBuffers, with_scratch};
@@ -24,7 +25,7 @@ use tidegate_wire::mqtt::{Framer, PacketPart};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::yield_now;
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{sleep_until, timeout, timeout_at};
 
 /// How long a CONNECT waits for the broker to close. Leaves the rest of [`super::RELEASE_TIMEOUT`]
 /// for the round trip between members.
@@ -49,8 +50,14 @@ pub trait BrokerTransport: Debug + Send {
     /// The bytes of a PINGREQ. Empty if there can be none.
     fn ping(&mut self) -> Vec<u8>;
 
-    /// The last bytes before the end of the stream.
-    fn close(&mut self, ending: HoldEnding) -> Vec<u8>;
+    /// The bytes of a DISCONNECT.
+    fn disconnect(&mut self) -> Vec<u8>;
+
+    /// The last bytes before the end of the stream, such as the `close_notify` of TLS.
+    fn end(&mut self) -> Vec<u8>;
+
+    /// Whether the packets are sent in a WebSocket.
+    fn is_websocket(&self) -> bool;
 
     /// Reads once. Returns the part of [`ReadBuffers::plain`] that has MQTT packets, and appends to
     /// `replies` what the layers answer.
@@ -143,7 +150,7 @@ pub struct HeldConnection<S = OwnedFd> {
     pub permit: Option<BoxedPermit>,
 }
 
-struct BrokerSocket<S: HeldSocket> {
+pub(super) struct BrokerSocket<S: HeldSocket> {
     socket: S::Stream,
     transport: Box<dyn BrokerTransport>,
     position: Framer,
@@ -158,6 +165,8 @@ struct BrokerSocket<S: HeldSocket> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sending {
     Open,
+    /// Nothing follows what is unsent, and the broker has until this time to close.
+    Parting(Instant),
     /// The end of the stream follows what is unsent.
     Closing,
     Closed,
@@ -219,8 +228,11 @@ impl<S: HeldSocket> HeldConnection<S> {
                 return;
             }
         };
-        broker.unsent.extend(broker.transport.close(ending));
-        broker.sending = Sending::Closing;
+        let cancels_will = ending == HoldEnding::Disconnect;
+        if cancels_will {
+            broker.unsent.extend(broker.transport.disconnect());
+        }
+        broker.begin_close(FirstClose::of(broker.transport.is_websocket(), cancels_will));
         let mut has_closed = timeout(CLOSE_TIMEOUT, broker.read_to_end()).await.is_ok();
         // Release the slot before the returning client picks a broker, or its old connection would
         // count against this one.
@@ -229,8 +241,7 @@ impl<S: HeldSocket> HeldConnection<S> {
             ticket.release_waiters();
             has_closed = timeout(LINGER, broker.read_to_end()).await.is_ok();
         }
-        let is_confirmed =
-            has_closed && broker.sending == Sending::Closed && !broker.has_disconnected;
+        let is_confirmed = has_closed && broker.unsent.is_empty() && !broker.has_disconnected;
         ticket.outcome = Some(match ending {
             HoldEnding::Will => HoldOutcome::Published,
             HoldEnding::Disconnect if is_confirmed => HoldOutcome::Released,
@@ -240,6 +251,28 @@ impl<S: HeldSocket> HeldConnection<S> {
 }
 
 impl<S: HeldSocket> BrokerSocket<S> {
+    /// A connection that is not held, so that its packets do not matter.
+    pub(super) fn discarding(socket: S, transport: Box<dyn BrokerTransport>) -> io::Result<Self> {
+        Ok(Self {
+            socket: socket.open()?,
+            transport,
+            position: Framer::untracked(),
+            lost: LostMessages::None,
+            has_disconnected: false,
+            unsent: Vec::new(),
+            sending: Sending::Open,
+        })
+    }
+
+    /// Gives the broker its time to close, and otherwise ends the stream.
+    pub(super) async fn part(&mut self) {
+        self.begin_close(FirstClose::Broker);
+        if !self.is_closed_by_broker().await {
+            // The socket is closed next, whether or not it takes the last bytes.
+            let _best_effort = poll_fn(|task| Poll::Ready(self.send(task))).await;
+        }
+    }
+
     async fn keep(
         &mut self,
         ticket: &mut HoldTicket,
@@ -288,6 +321,34 @@ impl<S: HeldSocket> BrokerSocket<S> {
 
     /// Sends what is unsent, and reads until the broker closes the connection. Cancel-safe.
     async fn read_to_end(&mut self) {
+        if !self.is_closed_by_broker().await {
+            self.transfer_to_end().await;
+        }
+    }
+
+    fn begin_close(&mut self, first: FirstClose) {
+        self.sending = match first {
+            FirstClose::Broker => Sending::Parting(now() + FirstClose::BROKER_TIME),
+            FirstClose::Tidegate => {
+                self.unsent.extend(self.transport.end());
+                Sending::Closing
+            }
+        };
+    }
+
+    /// Waits for a broker that is to close first. If it does not, tidegate begins to. Cancel-safe.
+    async fn is_closed_by_broker(&mut self) -> bool {
+        let Sending::Parting(until) = self.sending else {
+            return false;
+        };
+        let has_closed = timeout_at(until.into(), self.transfer_to_end()).await.is_ok();
+        if !has_closed {
+            self.begin_close(FirstClose::Tidegate);
+        }
+        has_closed
+    }
+
+    async fn transfer_to_end(&mut self) {
         while poll_fn(|task| self.poll_transfer(task)).await != Received::End {
             yield_now().await;
         }
@@ -351,8 +412,9 @@ mod tests {
     use super::*;
     use crate::wills::{Settings, WillHost, Wills};
     use tidegate_runtime::tasks::Tasks;
+    use tidegate_tier::wills::table::EntryNumber;
     use tidegate_tier::wills::{ClientKeys, ClosedClient, WillKey};
-    use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
     struct VirtualSocket(DuplexStream);
 
@@ -372,17 +434,27 @@ mod tests {
         }
     }
 
-    /// Sends one byte for each ping, and nothing else.
+    /// Sends one letter for each packet, and one before the end of the stream.
     #[derive(Debug)]
-    struct OnlyPings;
+    struct Letters {
+        is_websocket: bool,
+    }
 
-    impl BrokerTransport for OnlyPings {
+    impl BrokerTransport for Letters {
         fn ping(&mut self) -> Vec<u8> {
-            vec![0]
+            b"p".to_vec()
         }
 
-        fn close(&mut self, _: HoldEnding) -> Vec<u8> {
-            Vec::new()
+        fn disconnect(&mut self) -> Vec<u8> {
+            b"d".to_vec()
+        }
+
+        fn end(&mut self) -> Vec<u8> {
+            b"e".to_vec()
+        }
+
+        fn is_websocket(&self) -> bool {
+            self.is_websocket
         }
 
         fn read(
@@ -395,34 +467,99 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_hold_pings_at_once_and_then_in_each_keep_alive_until_it_ends() {
-        const HOLD: Duration = Duration::from_secs(30);
+    const HOLD: Duration = Duration::from_secs(30);
+
+    fn wills() -> Arc<Wills> {
         let host =
             WillHost { has_waiting_client: Box::new(|| false), scan_clients: Box::new(|_| {}) };
-        let wills = Wills::spawn(Settings::default(), host, &Tasks::default());
-        for (keep_alive_s, expected_s) in [(8, &[0, 8, 16, 24][..]), (60, &[0]), (0, &[])] {
-            let keys = ClientKeys { id: WillKey::of_id("meter"), ..ClientKeys::default() };
-            let client = ClosedClient { keys, is_retained: false, has_delay: false };
-            let (socket, mut broker) = duplex(64);
-            let connection = HeldConnection {
-                socket: VirtualSocket(socket),
-                transport: Box::new(OnlyPings),
-                keep_alive: Duration::from_secs(keep_alive_s),
-                position: Framer::begin(),
-                lost: LostMessages::None,
-                slot: None,
-                permit: None,
-            };
-            let begun = now();
-            wills.expect("pool", client, Some(begun)).unwrap().hold(connection, HOLD);
-            let mut pings_s = Vec::new();
-            while timeout(2 * HOLD, broker.read_u8()).await.expect("the hold ends").is_ok() {
-                pings_s.push((now() - begun).as_secs());
-                assert!(pings_s.len() <= expected_s.len(), "{pings_s:?}");
+        Wills::spawn(Settings::default(), host, &Tasks::default())
+    }
+
+    /// Begins a hold, and returns its number and the broker's end.
+    fn hold(
+        wills: &Arc<Wills>,
+        keep_alive_s: u64,
+        is_websocket: bool,
+    ) -> (EntryNumber, DuplexStream) {
+        let keys = ClientKeys { id: WillKey::of_id("meter"), ..ClientKeys::default() };
+        let client = ClosedClient { keys, is_retained: false, has_delay: false };
+        let (socket, broker) = duplex(64);
+        let connection = HeldConnection {
+            socket: VirtualSocket(socket),
+            transport: Box::new(Letters { is_websocket }),
+            keep_alive: Duration::from_secs(keep_alive_s),
+            position: Framer::begin(),
+            lost: LostMessages::None,
+            slot: None,
+            permit: None,
+        };
+        let ticket = wills.expect("pool", client, Some(now())).unwrap();
+        let number = ticket.number;
+        ticket.hold(connection, HOLD);
+        (number, broker)
+    }
+
+    /// The letters that the broker gets up to the end of the stream, which is `.`, each with its
+    /// second.
+    async fn received(broker: &mut DuplexStream) -> String {
+        let begun = now();
+        let mut letters = Vec::new();
+        loop {
+            let read = timeout(2 * HOLD, broker.read_u8()).await.expect("the stream ends");
+            let letter = read.map_or('.', char::from);
+            letters.push(format!("{letter}{}", (now() - begun).as_secs()));
+            assert!(letters.len() < 10, "{letters:?}");
+            if letter == '.' {
+                return letters.join(" ");
             }
-            assert_eq!(pings_s, expected_s);
-            assert_eq!((now() - begun).as_secs(), HOLD.as_secs());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hold_pings_at_once_and_then_in_each_keep_alive_until_it_ends() {
+        let wills = wills();
+        for (keep_alive_s, expected) in
+            [(8, "p0 p8 p16 p24 e30 .30"), (60, "p0 e30 .30"), (0, "e30 .30")]
+        {
+            let (_, mut broker) = hold(&wills, keep_alive_s, false);
+            assert_eq!(received(&mut broker).await, expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_disconnect_over_websocket_leaves_the_broker_a_second_to_close() {
+        for (is_websocket, ending, expected) in [
+            (true, HoldEnding::Disconnect, "d0 e1 .1"),
+            (true, HoldEnding::Will, "e0 .0"),
+            (false, HoldEnding::Disconnect, "d0 e0 .0"),
+        ] {
+            let wills = wills();
+            let (number, mut broker) = hold(&wills, 0, is_websocket);
+            wills.end(number, ending);
+            assert_eq!(received(&mut broker).await, expected, "{is_websocket} {ending:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hold_over_websocket_is_over_as_soon_as_the_broker_closes() {
+        let wills = wills();
+        let (number, mut broker) = hold(&wills, 0, true);
+        wills.end(number, HoldEnding::Disconnect);
+        assert_eq!(broker.read_u8().await.unwrap(), b'd');
+        drop(broker);
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert_eq!(wills.held(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_parting_connection_is_read_and_ends_after_a_second() {
+        let (socket, mut broker) = duplex(64);
+        let transport = Box::new(Letters { is_websocket: true });
+        let mut parting = BrokerSocket::discarding(VirtualSocket(socket), transport).unwrap();
+        let busy_broker = async {
+            broker.write_all(&[0; 1000]).await.unwrap();
+            received(&mut broker).await
+        };
+        assert_eq!(tokio::join!(parting.part(), busy_broker).1, "e1 .1");
     }
 }

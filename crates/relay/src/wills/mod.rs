@@ -12,7 +12,8 @@
 //! Reading order: `handle` (the table), `held` (one connection), `expiry` (wills of clients that
 //! stay away), `members` (holds on other members), `lookup` (clients on other members), `request`
 //! (what is sent to them), `membership` (by which cluster), `link` (holds in the old process of an
-//! upgrade), `sealed` (the same with an earlier release), `settings`, `collector`.
+//! upgrade), `sealed` (the same with an earlier release), `parting` (connections that their
+//! brokers close), `settings`, `collector`.
 
 mod collector;
 mod expiry;
@@ -22,6 +23,7 @@ mod link;
 mod lookup;
 mod members;
 mod membership;
+mod parting;
 mod request;
 mod sealed;
 mod settings;

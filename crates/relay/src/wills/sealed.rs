@@ -11,10 +11,10 @@ use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_brokers::pool::{PickContext, PickReason, Pool};
+use tidegate_brokers::pool::{PickContext, PickReason, Pool, Transport};
 use tidegate_runtime::clock::now;
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::wills::{ClientKeys, ClosedClient, HoldEnding, WillKey};
+use tidegate_tier::wills::{ClientKeys, ClosedClient, WillKey};
 use tidegate_wire::buffers::ReadBuffers;
 use tidegate_wire::mqtt::Framer;
 
@@ -37,6 +37,9 @@ pub struct SealedWill {
     pings: usize,
     keep_alive: Duration,
     rest: Duration,
+    /// The format lacks this, so it is taken from the pool.
+    #[serde(skip)]
+    is_websocket: bool,
 }
 
 /// A held will on its way to another process. Dropping it publishes the will, unless that process
@@ -73,7 +76,8 @@ pub(super) fn export(mut connection: HeldConnection, ticket: HoldTicket, until: 
     let pings: Vec<_> = pings.filter(|ping| !ping.is_empty()).collect();
     let mut messages = pings.concat();
     let goodbye_at = messages.len();
-    messages.extend(connection.transport.close(HoldEnding::Disconnect));
+    messages.extend(connection.transport.disconnect());
+    messages.extend(connection.transport.end());
     let choice =
         connection.slot.as_ref().map(|slot| (slot.endpoint(), slot.why(), slot.pick_context()));
     let state = SealedWill {
@@ -86,6 +90,7 @@ pub(super) fn export(mut connection: HeldConnection, ticket: HoldTicket, until: 
         pings: pings.len(),
         keep_alive,
         rest,
+        is_websocket: connection.transport.is_websocket(),
     };
     wills.state.lock().exported.push(ExportedWill { state, connection, ticket });
     wills.signals.exported.notify_one();
@@ -122,7 +127,9 @@ impl Wills {
             .and_then(|(pool, (endpoint, why, context))| pool.adopt(endpoint, why, context))
             .map(|slot| slot.with_port_of(&socket));
         let (keep_alive, rest, position) = (will.keep_alive, will.rest, Framer::untracked());
-        let transport = Box::new(will);
+        let is_websocket =
+            pool.is_some_and(|pool| matches!(pool.settings().transport, Transport::Ws(_)));
+        let transport = Box::new(SealedWill { is_websocket, ..will });
         ticket.hold(
             HeldConnection {
                 socket,
@@ -153,11 +160,17 @@ impl BrokerTransport for SealedWill {
     }
 
     /// TLS numbers its records, so the unused pings have to precede the DISCONNECT.
-    fn close(&mut self, ending: HoldEnding) -> Vec<u8> {
-        match ending {
-            HoldEnding::Disconnect => self.take_until(self.messages.len()),
-            HoldEnding::Will => Vec::new(),
-        }
+    fn disconnect(&mut self) -> Vec<u8> {
+        self.take_until(self.messages.len())
+    }
+
+    /// The end of TLS was encrypted behind the DISCONNECT, and cannot be sent without it.
+    fn end(&mut self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn is_websocket(&self) -> bool {
+        self.is_websocket
     }
 
     fn read(
@@ -182,8 +195,8 @@ mod tests {
         let mut will: SealedWill = serde_json::from_str(RELEASED).unwrap();
         assert_eq!(serde_json::to_string(&will).unwrap(), RELEASED);
         assert_eq!(will.ping(), b"\xc0\0");
-        assert_eq!(will.clone().close(HoldEnding::Disconnect), b"\xc0\0\xe0\0");
+        assert_eq!(will.clone().disconnect(), b"\xc0\0\xe0\0");
         assert_eq!([will.ping(), will.ping()].concat(), b"\xc0\0");
-        assert_eq!(will.close(HoldEnding::Will), b"");
+        assert_eq!(will.end(), b"");
     }
 }

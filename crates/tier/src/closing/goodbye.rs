@@ -3,6 +3,8 @@
 //! The relay describes the connection, takes the step that [`ClosingConnection::next_step`] names,
 //! and asks again, until it is to wait or to end. The deadlines are the relay's.
 
+use std::time::Duration;
+
 /// Where the forwarding in one direction stands in the packets of its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PacketPosition {
@@ -139,6 +141,28 @@ impl ClosingConnection {
     /// known.
     fn has_whole_packets(self) -> bool {
         !self.has_backlog && self.down.position != PacketPosition::Inside
+    }
+}
+
+/// Which side is the first to close a connection to a broker, once nothing more is to be sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FirstClose {
+    /// tidegate ends the stream at once.
+    Tidegate,
+    /// tidegate ends the stream only if the broker has not within [`Self::BROKER_TIME`].
+    Broker,
+}
+
+impl FirstClose {
+    /// How long a broker has to close. It usually needs a millisecond, but a busy one is the most
+    /// likely to lose a session, and one that never closes delays a shutdown by this long.
+    pub const BROKER_TIME: Duration = Duration::from_secs(1);
+
+    /// The server of a WebSocket closes first (RFC 6455 §7.1.1). EMQX before 6.1.1 relies on that:
+    /// if it is sending when the stream ends, it drops the DISCONNECT and the session, and
+    /// publishes the will. Without a DISCONNECT, only the end of the stream makes a broker close.
+    pub const fn of(is_websocket: bool, has_sent_disconnect: bool) -> Self {
+        if is_websocket && has_sent_disconnect { Self::Broker } else { Self::Tidegate }
     }
 }
 

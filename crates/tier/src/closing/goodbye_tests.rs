@@ -100,3 +100,11 @@ fn a_hold_begins_when_the_client_has_left_between_packets_and_without_a_disconne
         assert_eq!(steps(connection).contains(&CloseStep::Hold), is_held, "{connection:?}");
     }
 }
+
+#[test]
+fn a_broker_closes_first_only_after_a_disconnect_over_websocket() {
+    assert_eq!(FirstClose::of(true, true), FirstClose::Broker);
+    for (is_websocket, has_sent_disconnect) in [(true, false), (false, true), (false, false)] {
+        assert_eq!(FirstClose::of(is_websocket, has_sent_disconnect), FirstClose::Tidegate);
+    }
+}

@@ -52,7 +52,8 @@ impl SentAhead {
     }
 }
 
-/// How the connection to a broker ends that has not answered a CONNECT. Each way begins with a FIN.
+/// How the connection to a broker ends that has not answered a CONNECT. Each way begins with a FIN,
+/// except that a broker closes first after a DISCONNECT over WebSocket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginEnd {
     /// A DISCONNECT goes first, which cancels the will. No reset may follow: a broker whose CONNACK

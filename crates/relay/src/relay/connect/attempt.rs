@@ -268,7 +268,7 @@ impl<D: Dialer> Drop for OpenRequest<'_, D> {
             (RequestState::Ended(LoginEnd::Reset), _) => self.link.reset_on_close(),
             _ => {}
         }
-        self.link.leave();
+        self.link.leave(searcher.wills);
         if !was_shown {
             slot.record_unanswered(self.sent_at);
         }

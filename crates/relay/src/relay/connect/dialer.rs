@@ -3,6 +3,7 @@
 //!
 //! An implementation only sends and receives. Every decision is on the other side of this seam.
 
+use crate::wills::Wills;
 use tidegate_brokers::pool::{LateAnswer, Slot};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
@@ -49,14 +50,15 @@ pub trait BrokerLink {
     /// its will when the connection ends.
     fn cancel_will(&mut self);
 
-    /// Closes the sending side.
+    /// Closes the sending side, unless the broker is to close first.
     fn close_sending(&mut self);
 
     /// Makes the last close of the connection a reset.
     fn reset_on_close(&mut self);
 
-    /// Stops reading the connection, because its client has left it.
-    fn leave(&mut self);
+    /// Stops reading the connection, because its client has left it. If the broker is to close
+    /// first, the thread of `wills` ends the connection later.
+    fn leave(&mut self, wills: &Wills);
 
     /// Keeps the connection open, even after this is dropped, until the broker answers.
     /// `has_client_ended`: its close is an answer, too.

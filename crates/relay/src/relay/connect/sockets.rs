@@ -10,6 +10,7 @@ use crate::relay::forward::framing::Framing;
 use crate::relay::forward::stream::Stream;
 use crate::relay::kernel;
 use crate::relay::socket::Socket;
+use crate::wills::Wills;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -69,7 +70,12 @@ impl BrokerLink for SocketLink {
         let _failed = kernel::reset_on_close(self.stream.socket());
     }
 
-    fn leave(&mut self) {
+    fn leave(&mut self, wills: &Wills) {
+        if self.stream.awaits_close()
+            && let Ok((socket, layers)) = self.stream.detach()
+        {
+            return wills.part_unread(socket, Box::new(layers));
+        }
         // The socket may outlive this connection, so it must not wake the worker any more.
         self.stream.socket().unwatch();
     }

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::metrics::ListenerTallies;
+use tidegate_tier::closing::goodbye::FirstClose;
 use tidegate_wire::buffers::{Payload, ReadBuffers};
 use tidegate_wire::mqtt::Framer;
 use tidegate_wire::websocket::{
@@ -121,6 +122,16 @@ impl Framing {
         matches!(self.frames.peer_state(), PeerCloseState::Failed(_))
     }
 
+    /// Whether this side is a broker that is to close the connection first, and has not begun to.
+    pub(crate) fn is_to_close_first(&self) -> bool {
+        const DISCONNECT_TYPE: u8 = 14;
+        let sent = self.messages.position();
+        let has_sent_disconnect = sent.is_between() && sent.packet_type() == DISCONNECT_TYPE;
+        self.tallies.is_none()
+            && self.frames.peer_state() == PeerCloseState::Open
+            && FirstClose::of(true, has_sent_disconnect) == FirstClose::Broker
+    }
+
     pub(crate) const fn sent_close(&self) -> bool {
         self.frames.close_sent()
     }
@@ -181,7 +192,7 @@ impl Framing {
 
     /// Ends the frames, and returns the close frame. Empty if called again.
     ///
-    /// A broker gets none, only the end of the connection. EMQX up to 5.9 drops the packets that
+    /// A broker gets none. EMQX up to 5.9 drops the packets that
     /// arrive together with a close frame, so it would lose the client's last messages and its
     /// DISCONNECT, and publish the will.
     pub(crate) fn close(&mut self) -> Vec<u8> {

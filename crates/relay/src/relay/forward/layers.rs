@@ -4,7 +4,6 @@ use super::framing::{Framing, FramingEnd};
 use crate::wills::{BrokerTransport, SocketReader};
 use std::io;
 use std::ops::Range;
-use tidegate_tier::wills::HoldEnding;
 use tidegate_tls::TlsState;
 use tidegate_wire::buffers::ReadBuffers;
 use tidegate_wire::mqtt::{DISCONNECT, PINGREQ};
@@ -68,13 +67,16 @@ impl BrokerTransport for TransportLayers {
         self.seal_packet(PINGREQ)
     }
 
-    fn close(&mut self, ending: HoldEnding) -> Vec<u8> {
-        let mut bytes = match ending {
-            HoldEnding::Disconnect => self.seal_packet(DISCONNECT),
-            HoldEnding::Will => Vec::new(),
-        };
-        bytes.extend(self.seal_end().unwrap_or_default());
-        bytes
+    fn disconnect(&mut self) -> Vec<u8> {
+        self.seal_packet(DISCONNECT)
+    }
+
+    fn end(&mut self) -> Vec<u8> {
+        self.seal_end().unwrap_or_default()
+    }
+
+    fn is_websocket(&self) -> bool {
+        self.0.as_ref().is_some_and(|layers| layers.framing.is_some())
     }
 
     fn read(

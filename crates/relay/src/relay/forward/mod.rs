@@ -1,7 +1,8 @@
 //! Forwards bytes in both directions, in one task, until the connection ends.
 //!
 //! A connection ends in order when both sides have closed, at once after a DISCONNECT, because then
-//! no answer is expected, or by a failure. If one side fails, the other one still gets everything
+//! no answer is expected, or by a failure. After a DISCONNECT over WebSocket, the broker closes its
+//! connection first. If one side fails, the other one still gets everything
 //! that was received before, and time to read it: closing a socket with unread input makes the
 //! kernel send a reset, which can overtake the last bytes. The same applies when tidegate ends the
 //! connection, as in a drain.
@@ -153,6 +154,9 @@ impl Relay {
         };
         self.close_or_hold_broker(admitted);
         self.end_keep_alive();
+        if self.broker.awaits_close() {
+            self.leave_close_to_broker(admitted);
+        }
         if end.reason == CloseReason::SlowConsumer {
             self.drop_unsent();
         }
@@ -161,6 +165,18 @@ impl Relay {
         }
         self.guard.end_with(end);
         Poll::Ready(())
+    }
+
+    /// Keeps the broker's connection open beyond this relay, unless the instance is full or the
+    /// DISCONNECT is still buffered here.
+    #[cold]
+    fn leave_close_to_broker(&mut self, admitted: Option<&impl Admission>) {
+        if self.broker.unsent() == 0
+            && let Some(permit) = admitted.and_then(Admission::try_acquire_permit)
+            && let Ok((socket, layers)) = self.broker.detach()
+        {
+            self.guard.context.wills.part(socket, Box::new(layers), permit);
+        }
     }
 
     /// Moves to another process if that was requested and nothing is buffered. `true`: it is over

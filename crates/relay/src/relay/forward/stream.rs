@@ -194,8 +194,8 @@ impl Stream {
         Ok(())
     }
 
-    /// The socket and the layers of a broker's connection, for a hold. This stream must not be used
-    /// any more.
+    /// The socket and the layers of a broker's connection, for the thread of the holds. Nothing may
+    /// be read or sent on this stream any more.
     pub(crate) fn detach(&mut self) -> io::Result<(OwnedFd, TransportLayers)> {
         let socket = self.socket.duplicate()?;
         self.socket.unwatch();
@@ -350,7 +350,15 @@ impl Stream {
     }
 
     /// Closes the sending direction in order, with `close_notify`, and a close frame for a client.
+    /// If [`Self::awaits_close`], it only sends what is buffered, and takes no more data.
     pub(crate) fn poll_shutdown(&mut self) -> Poll<io::Result<()>> {
+        if let Some(framing) = self.transport.framing()
+            && framing.is_to_close_first()
+        {
+            let close_frame = framing.close();
+            debug_assert!(close_frame.is_empty());
+            return self.poll_flush();
+        }
         let goodbye = self.transport.seal_end()?;
         let Self { socket, out, .. } = self;
         if !goodbye.is_empty() {
@@ -363,6 +371,12 @@ impl Stream {
         }
         ready!(out.poll_flush(socket))?;
         Poll::Ready(socket.shut_down())
+    }
+
+    /// Whether the peer is a broker that is to close first, and has not. Such a stream is not
+    /// dropped, but detached and left to the broker.
+    pub(crate) fn awaits_close(&self) -> bool {
+        self.framing().is_some_and(Framing::is_to_close_first) && !self.peer_has_closed()
     }
 
     pub(crate) fn keep_alive(&self, keepalive: TcpKeepalive) {
