@@ -152,8 +152,7 @@ fn thirty_connections_are_ten_each_whatever_was_before_them() {
                 f64::from(exact),
                 120.0,
             );
-            // Between 0 and 5 ms apart, the last record may still be on its way: see
-            // docs/contributors/testing.md.
+            // Between 0 and 5 ms apart, the last record may still be on its way.
             let exactly = apart_us == 0 || apart_us >= 5000;
             assert!(!exactly || exact >= 118, "{order:?}, {apart_us} us apart: {exact} of 120");
             assert!(worst <= 2, "{order:?}, {apart_us} us apart: {worst}");
