@@ -290,6 +290,10 @@ fn a_package_says_what_to_do_when_the_running_version_stays() {
     let _socket = UnixListener::bind(folder.path().join("tidegate/reload.sock")).unwrap();
     let stderr = configure();
     assert!(stderr.contains("journalctl --unit tidegate"), "{stderr}");
+    assert!(
+        stderr.contains("systemctl reload") && !stderr.contains("systemctl restart"),
+        "{stderr}"
+    );
 }
 
 fn wait_notified(manager: &UnixDatagram, wanted: &str) {
