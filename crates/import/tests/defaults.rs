@@ -373,3 +373,14 @@ fn bytes_are_only_forwarded_between_ports_that_suggest_different_protocols() {
     );
     assert_eq!(value(&awaits_hello, "tls").as_deref(), Some("passthrough"));
 }
+
+#[test]
+fn servers_in_turn_become_least_connections() {
+    for method in ["roundrobin", "static-rr"] {
+        let result = convert(&format!(
+            "listen m\n bind :1883\n balance {method}\n server a 10.0.0.1:1883\n server b 10.0.0.2:1883\n"
+        ));
+        assert_eq!((value(&result, "policy"), result.todos), (None, 0), "{}", result.text);
+        assert!(result.text.contains(&format!("# f:3: {method}: ")), "{}", result.text);
+    }
+}

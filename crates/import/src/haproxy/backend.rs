@@ -381,16 +381,21 @@ fn policy(pool: &mut DraftPool, ledger: &WordLedger<'_>, context: &ImportContext
             pool.set_strict_affinity(key, line, NO_STICK_TABLE);
         }
     }
+    let has_choice = pool.endpoints.len() + pool.names.len() > 1 && !pool.settings.has("affinity");
     let Some(line) = ledger.last("balance") else {
-        if pool.endpoints.len() + pool.names.len() > 1 && !pool.settings.has("affinity") {
+        if has_choice {
             let text = "not set, so HAProxy takes the servers in turn, or since 3.3 the better of two random ones; here, the one with the fewest connections is next, unless policy is \"round-robin\" or \"random-two\"";
             pool.notes.explain(pool.pos, "balance", text);
         }
         return;
     };
     match line.value() {
-        "leastconn" => {}
-        "roundrobin" | "static-rr" => pool.settings.set("policy", "round-robin"),
+        // With `policy = "round-robin"`, each instance would decide alone.
+        name @ ("roundrobin" | "static-rr") if has_choice => {
+            let text = "HAProxy takes the servers in turn; here, the one with the fewest connections over all instances is next, which `tidegate level` needs";
+            line.note(NoteLevel::Explains, name, text);
+        }
+        "leastconn" | "roundrobin" | "static-rr" => {}
         "source" => hash(pool, "source", line, ledger),
         name if is_listed("random*", name) => pool.settings.set("policy", "random-two"),
         "hash" => {
