@@ -350,7 +350,7 @@ groups:
           summary: "the brokers of pool {{ $labels.pool }} have unequal numbers of clients: {{ $value }} more on one than on another"
           description: >-
             A broker that was added or restarted only fills up as clients reconnect. `tidegate level --dry-run` shows how many would move,
-            `tidegate level` moves them, unless the pool's affinity or source-hash keeps them there.
+            `tidegate level` moves them, unless the pool's affinity or policy prevents that.
           page: *brokers
           manual: docs/operations.md#rebalance-the-brokers
 

@@ -8,7 +8,7 @@ use super::selection::{SelectedConnection, Selection};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_brokers::pool::{EndpointReport, Policy, Pool, Zones};
+use tidegate_brokers::pool::{EndpointReport, Pool, Zones};
 use tidegate_relay::wills::Wills;
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::clock::{now, wall_ms};
@@ -131,9 +131,11 @@ impl Closer {
 
     fn plan(&self, pool: &Pool, above: f64) -> Result<LevelRun, LevelObstacle> {
         let settings = pool.settings();
-        match settings.policy {
-            Policy::SourceHash => return Err(LevelObstacle::SourceHash),
-            Policy::LeastConnections | Policy::RoundRobin | Policy::RandomTwo => {}
+        let mut state = state_of(pool, &self.wills);
+        let taking = state.endpoints.iter().filter(|endpoint| endpoint.load.takes_clients).count();
+        if let Some(obstacle) = LevelObstacle::of_policy(settings.policy, settings.affinity, taking)
+        {
+            return Err(obstacle);
         }
         if self
             .table
@@ -143,7 +145,7 @@ impl Closer {
         {
             return Err(LevelObstacle::UnderWay);
         }
-        let (mut state, zones) = (state_of(pool, &self.wills), settings.preferring_zones());
+        let zones = settings.preferring_zones();
         let (view, peers) = (self.pools.jobs().view(), pool.peers());
         let own_id = view.as_ref().map_or("", |view| &view.own_id);
         for LevelEndpoint { id, load, .. } in &mut state.endpoints {

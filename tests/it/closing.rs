@@ -389,6 +389,17 @@ async fn level_gets_past_a_half_open_broker_at_the_first_call() {
     wait::until("they are level", || fleet.closed() == 10 && is_level()).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn level_refuses_a_pool_that_takes_its_brokers_in_turn() {
+    let (brokers, mut fleet) = (brokers().await, Fleet::default());
+    let tier = start(1, brokers.each_ref().map(FakeBroker::addr), "policy = 'round-robin'").await;
+    fleet.join(&tier.dialer(0), "c", 20).await;
+    set_drain(&tier, 1, brokers[1].addr(), false).await;
+    let (is_ok, output) = run_cli(&tier, 0, &["level"]);
+    assert!(!is_ok && output.contains("policy round-robin"), "{output}");
+    assert_eq!(fleet.closed(), 0);
+}
+
 #[tokio::test]
 async fn level_sends_no_client_to_a_half_open_broker_that_affinity_would_send_back() {
     let (brokers, mut fleet) = (brokers().await, Fleet::default());

@@ -2,6 +2,7 @@
 //! [`crate::balance::excess`].
 
 use crate::balance::excess::{EndpointLoad, excess, own_part, shares};
+use crate::balance::{Affinity, Policy};
 use crate::endpoint::EndpointId;
 use crate::health::snapshot::EndpointState;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,6 +21,12 @@ pub enum LevelObstacle {
     /// Clients would come back to the same endpoints.
     #[error("its policy source-hash decides by the clients' addresses")]
     SourceHash,
+    /// Clients would be spread over all endpoints, also over those that they have left.
+    #[error("its policy round-robin ignores the brokers' connections; use least-connections")]
+    RoundRobin,
+    /// Clients would reach an emptier endpoint only if it is one of their two.
+    #[error("its policy random-two compares only two of the brokers; use least-connections")]
+    RandomTwo,
     /// The share of this endpoint is about to change.
     #[error("{} is {}", .0, .1.label())]
     InDoubt(EndpointId, EndpointState),
@@ -32,6 +39,19 @@ pub enum LevelObstacle {
     /// A reload has removed the pool.
     #[error("it is not configured")]
     NoSuchPool,
+}
+
+impl LevelObstacle {
+    /// Why closed clients would not end up at the emptier endpoints, if that is so. `endpoints` is
+    /// the number of those that take clients. Affinity decides before the policy does.
+    pub const fn of_policy(policy: Policy, affinity: Affinity, endpoints: usize) -> Option<Self> {
+        match (policy, affinity) {
+            (Policy::SourceHash, _) => Some(Self::SourceHash),
+            (Policy::RoundRobin, Affinity::None) => Some(Self::RoundRobin),
+            (Policy::RandomTwo, Affinity::None) if endpoints > 2 => Some(Self::RandomTwo),
+            (Policy::LeastConnections | Policy::RoundRobin | Policy::RandomTwo, _) => None,
+        }
+    }
 }
 
 /// An endpoint as levelling sees it.
@@ -199,5 +219,20 @@ mod tests {
         assert_eq!(chosen, ["idle", "other", "busy", "delayed will", "will"]);
         let chosen = plan.choose(candidates, Duration::ZERO);
         assert_eq!(chosen, ["young", "other", "idle", "busy", "delayed will"]);
+    }
+
+    #[test]
+    fn only_a_policy_that_finds_the_emptiest_endpoint_can_level() {
+        for (policy, affinity, endpoints, expected) in [
+            (Policy::LeastConnections, Affinity::None, 3, None),
+            (Policy::RoundRobin, Affinity::None, 2, Some(LevelObstacle::RoundRobin)),
+            (Policy::RoundRobin, Affinity::ClientId, 3, None),
+            (Policy::RandomTwo, Affinity::None, 2, None),
+            (Policy::RandomTwo, Affinity::None, 3, Some(LevelObstacle::RandomTwo)),
+            (Policy::SourceHash, Affinity::ClientId, 2, Some(LevelObstacle::SourceHash)),
+        ] {
+            let found = LevelObstacle::of_policy(policy, affinity, endpoints);
+            assert_eq!(found, expected, "{policy:?} {affinity:?} {endpoints}");
+        }
     }
 }
