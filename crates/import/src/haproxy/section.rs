@@ -172,8 +172,11 @@ struct Branch {
 
 impl Reader<'_> {
     fn variable(&self, name: &str) -> Option<VariableValue> {
-        let of_shell =
-            || Some(VariableValue { text: self.sources.files().variable(name)?, is_guess: false });
+        let of_shell = || {
+            // HAProxy does not expand a value again, and neither must tidegate.
+            let text = self.sources.files().variable(name)?.replace("${", "$${");
+            Some(VariableValue { text, is_guess: false })
+        };
         self.variables.get(name).cloned().unwrap_or_else(of_shell)
     }
 

@@ -1,5 +1,6 @@
 //! Words of a line: quotes, escapes, comments and variables (HAProxy's manual, section 2).
 
+use crate::ledger::is_listed;
 use crate::sources::SyntaxError;
 use std::iter::Peekable;
 use std::str::CharIndices;
@@ -56,14 +57,14 @@ pub(super) fn split(
                 let rest = line.get(at + 1..).unwrap_or_default();
                 let end = rest.find('\'').ok_or(SyntaxError::SingleQuote)?;
                 let text = rest.get(..end).unwrap_or_default();
-                word.get_or_insert_default().push_str(&text.replace("${", "$${"));
+                push_literal(word.get_or_insert_default(), text);
                 while chars.next_if(|(next, _)| *next <= at + 1 + end).is_some() {}
             }
             '\\' => {
-                let text = escaped(&mut chars);
-                word.get_or_insert_default().push_str(&text);
+                let text = escaped(&mut chars, is_quoted);
+                push_literal(word.get_or_insert_default(), &text);
             }
-            '$' => {
+            '$' if is_quoted || !is_check(&words) => {
                 let (text, guess) = expanded(line, at, &mut chars, variable)?;
                 added_bytes += text.len();
                 guesses.extend(guess.map(|guess| VariableGuess { word: words.len(), ..guess }));
@@ -71,7 +72,7 @@ pub(super) fn split(
             }
             '#' if !is_quoted => break,
             c if c.is_whitespace() && !is_quoted => words.extend(word.take()),
-            c => word.get_or_insert_default().push(c),
+            c => push_literal(word.get_or_insert_default(), c.encode_utf8(&mut [0; 4])),
         }
     }
     if is_quoted {
@@ -81,7 +82,23 @@ pub(super) fn split(
     Ok(SplitLine { words, guesses, added_bytes })
 }
 
-fn escaped(chars: &mut Peekable<CharIndices<'_>>) -> String {
+/// Appends text that is no variable. tidegate reads `$${` as the text `${`.
+fn push_literal(word: &mut String, text: &str) {
+    for c in text.chars() {
+        if c == '{' && word.ends_with('$') {
+            word.push('$');
+        }
+        word.push(c);
+    }
+}
+
+/// Whether a line has the text of a health check, in which HAProxy takes a dollar sign outside of
+/// double quotes as it is. It expands one in an address, and accepts none in a number.
+fn is_check(words: &[String]) -> bool {
+    words.first().is_some_and(|keyword| is_listed("http-check option tcp-check", keyword))
+}
+
+fn escaped(chars: &mut Peekable<CharIndices<'_>>, is_quoted: bool) -> String {
     let Some((_, c)) = chars.next() else {
         // HAProxy has no continuation lines.
         return "\\".to_owned();
@@ -101,7 +118,8 @@ fn escaped(chars: &mut Peekable<CharIndices<'_>>) -> String {
         }
         // These stand for themselves. All others keep their backslash, which regular expressions
         // need.
-        ' ' | '#' | '\\' | '"' | '\'' | '$' => c.to_string(),
+        ' ' | '#' | '\\' | '"' | '\'' => c.to_string(),
+        '$' if is_quoted => c.to_string(),
         c => format!("\\{c}"),
     }
 }
@@ -180,5 +198,13 @@ mod tests {
         check("'${PORT}'", Ok(&["$${PORT}"]));
         check("${PORT", Err(SyntaxError::Variable));
         check("a$ $", Ok(&["a$", "$"]));
+    }
+
+    #[test]
+    fn a_dollar_sign_that_is_text_stays_text() {
+        for word in [r#""\${PORT}""#, r"\x24{PORT}", "'$'{PORT}", r#""$\x7bPORT}""#, "${PORT}"] {
+            check(&format!("http-check {word}"), Ok(&["http-check", "$${PORT}"]));
+        }
+        check(r#"http-check a$PORT \$ "$PORT""#, Ok(&["http-check", "a$PORT", r"\$", "1883"]));
     }
 }
