@@ -119,6 +119,7 @@ fn rules_of_haproxy_are_exact_or_close_their_listener() {
             Some("\n10.1.0.0/16\n"),
         ),
         ("connection reject if { src \"$SET\" }", Some("\n10.0.0.1\n")),
+        ("connection reject if { src \"${SET[*]}\" }", Some("\n10.0.0.1\n")),
         ("connection reject if { src \"${UNSET-10.0.0.1}\" }", None),
         (
             "connection expect-proxy layer4 if lan; session reject if { src 1.1.1.1 }",

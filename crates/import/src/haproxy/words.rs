@@ -65,10 +65,14 @@ pub(super) fn split(
                 push_literal(word.get_or_insert_default(), &text);
             }
             '$' if is_quoted || !is_check(&words) => {
-                let (text, guess) = expanded(line, at, &mut chars, variable)?;
+                let Expansion { text, is_list, guess } = expanded(line, at, &mut chars, variable)?;
                 added_bytes += text.len();
                 guesses.extend(guess.map(|guess| VariableGuess { word: words.len(), ..guess }));
-                word.get_or_insert_default().push_str(&text);
+                let mut parts = text.split(|c: char| is_list && c.is_ascii_whitespace());
+                word.get_or_insert_default().push_str(parts.next().unwrap_or_default());
+                for part in parts.filter(|part| !part.is_empty()) {
+                    words.extend(word.replace(part.to_owned()).filter(|word| !word.is_empty()));
+                }
             }
             '#' if !is_quoted => break,
             c if c.is_whitespace() && !is_quoted => words.extend(word.take()),
@@ -124,13 +128,21 @@ fn escaped(chars: &mut Peekable<CharIndices<'_>>, is_quoted: bool) -> String {
     }
 }
 
+/// What stands for a variable in a line.
+struct Expansion {
+    text: String,
+    /// `${NAME[*]}`: white space in the text separates words.
+    is_list: bool,
+    guess: Option<VariableGuess>,
+}
+
 /// `$NAME`, `${NAME}`, `${NAME-default}` and `${NAME[*]}`.
 fn expanded(
     line: &str,
     at: usize,
     chars: &mut Peekable<CharIndices<'_>>,
     variable: &dyn Fn(&str) -> Option<VariableValue>,
-) -> Result<(String, Option<VariableGuess>), SyntaxError> {
+) -> Result<Expansion, SyntaxError> {
     let rest = line.get(at + 1..).unwrap_or_default();
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let (name, default, end) = if let Some(inner) = rest.strip_prefix('{') {
@@ -144,21 +156,19 @@ fn expanded(
         (rest.get(..end).unwrap_or_default(), None, end)
     };
     if name.is_empty() {
-        return Ok(("$".to_owned(), None));
+        return Ok(Expansion { text: "$".to_owned(), is_list: false, guess: None });
     }
     while chars.next_if(|(next, _)| *next <= at + end).is_some() {}
     let value = variable(name);
-    // The value of `${NAME[*]}` counts as a guess, because HAProxy would split it into several
-    // words.
-    let is_known = value.as_ref().is_some_and(|value| !value.is_guess)
-        && !rest.get(..end).is_some_and(|text| text.contains('['));
+    let is_list = rest.get(1 + name.len()..end).is_some_and(|after| after.starts_with("[*]"));
+    let is_known = value.as_ref().is_some_and(|value| !value.is_guess);
     let text = value.map(|value| value.text).or_else(|| default.map(str::to_owned));
     let guess = (!is_known).then(|| VariableGuess {
         word: 0,
         name: name.to_owned(),
         has_value: text.is_some(),
     });
-    Ok((text.unwrap_or_else(|| format!("${{{name}}}")), guess))
+    Ok(Expansion { text: text.unwrap_or_else(|| format!("${{{name}}}")), is_list, guess })
 }
 
 #[cfg(test)]
@@ -167,7 +177,12 @@ mod tests {
 
     fn check(line: &str, expected: Result<&[&str], SyntaxError>) {
         let variable = |name: &str| {
-            (name == "PORT").then(|| VariableValue { text: "1883".to_owned(), is_guess: false })
+            let text = match name {
+                "PORT" => "1883",
+                "NETS" => " a  b\tc",
+                _ => return None,
+            };
+            Some(VariableValue { text: text.to_owned(), is_guess: false })
         };
         let words = split(line, &variable).map(|split| split.words);
         let words =
@@ -198,6 +213,12 @@ mod tests {
         check("'${PORT}'", Ok(&["$${PORT}"]));
         check("${PORT", Err(SyntaxError::Variable));
         check("a$ $", Ok(&["a$", "$"]));
+    }
+
+    #[test]
+    fn a_list_in_a_variable_is_split_into_words() {
+        check(r#"src "${NETS[*]}" d"#, Ok(&["src", "a", "b", "c", "d"]));
+        check(r#"src "${NETS}""#, Ok(&["src", " a  b\tc"]));
     }
 
     #[test]
