@@ -49,6 +49,13 @@ impl IpRangeSet {
         Self { v4: merged(all.v4), v6: merged(all.v6) }
     }
 
+    /// Adds all IPv4 addresses if the set has their mapped form, `::ffff:0:0/96`.
+    pub(crate) fn with_mapped_ipv4(self) -> Self {
+        let mapped = Ipv4Addr::UNSPECIFIED.to_ipv6_mapped().to_bits();
+        let has_them = self.v6.iter().any(|(first, last)| (*first..=*last).contains(&mapped));
+        if has_them { Self { v4: Self::all().v4, ..self } } else { self }
+    }
+
     pub(crate) fn complement(&self) -> Self {
         Self::all().without(self)
     }

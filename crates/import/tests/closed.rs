@@ -502,3 +502,23 @@ fn a_dashboard_is_forwarded_unless_it_has_rules() {
         assert!(!result.text.contains("h2"), "{}", result.text);
     }
 }
+
+#[test]
+fn on_a_socket_for_both_families_ipv6_rules_of_nginx_can_refuse_ipv4_clients() {
+    for (listen, rules, expected) in [
+        ("[::]:1883 ipv6only=off", "allow ::1; deny ::/0;", "only ::1\n"),
+        ("[::]:1883 ipv6only=off", "deny ::/8;", "deny 0.0.0.0/0\n::/8\n"),
+        ("[::]:1883 ipv6only=off", "deny fd00::/8;", "deny fd00::/8\n"),
+        ("[::]:1883 ipv6only=off", "deny ::/8; deny 10.0.0.1;", "deny 10.0.0.1\n::/8\n"),
+        ("1883", "deny ::/8;", "deny ::/8\n"),
+    ] {
+        let text =
+            format!("stream {{ server {{ listen {listen}; {rules} proxy_pass 10.0.0.1:1883; }} }}");
+        let lists = convert(&[("f", &text)]).lists.into_iter();
+        let lists: Vec<_> = lists.map(|list| format!("{} {}", list.name, list.text)).collect();
+        assert_eq!(lists, [format!("mqtt.{}", expected.replacen(' ', ".cidr ", 1))], "{text}");
+    }
+    let by_map = "stream { map $remote_addr $pool { 10.0.0.9 10.0.0.2:1883; default 10.0.0.1:1883; } \
+                  server { listen [::]:1883 ipv6only=off; proxy_pass $pool; } }";
+    assert_eq!(convert(&[("f", by_map)]).closed.len(), 2);
+}

@@ -97,6 +97,13 @@ impl UpstreamChooser<'_, '_> {
             let text = "tidegate cannot choose a pool by this variable; write rules, or a listener for each pool";
             return pass.note(NoteLevel::Closes, &name, text);
         };
+        if key == "address"
+            && definition.keyword() == "map"
+            && listen::has_both_families(self.ledger)
+        {
+            let text = "with ipv6only=off, IPv4 clients have an address such as ::ffff:192.0.2.1 in NGINX, and match no IPv4 entry of this map; they would in tidegate";
+            listener.notes.add(definition.pos, "map", text.to_owned(), NoteLevel::Closes);
+        }
         let entries = WordLedger::new([definition].into_iter().chain(&definition.block));
         let (branches, default) = branches(&entries, key);
         let mut pools: HashMap<&str, String> = HashMap::new();

@@ -165,11 +165,18 @@ pub(super) fn access(
         listener.name.insert_str(0, GUESS_PREFIX);
     }
     let mut rules = AccessRules::default();
-    for line in ledger.all(&["allow", "deny"]) {
+    let lines = ledger.all(&["allow", "deny"]);
+    // Without a rule for IPv4 or for `all`, NGINX applies those for IPv6 to the mapped address.
+    let maps_ipv4 =
+        has_both_families(ledger) && lines.iter().all(|line| line.word(1).contains(':'));
+    for line in lines {
         let verdict =
             if line.keyword() == "allow" { AccessVerdict::Accept } else { AccessVerdict::Refuse };
         if let Some(set) = addresses_of(line) {
-            rules.add(verdict, AddressMatch::new(set));
+            rules.add(
+                verdict,
+                AddressMatch::new(if maps_ipv4 { set.with_mapped_ipv4() } else { set }),
+            );
         }
     }
     limits(ledger, definitions, listener);
@@ -184,6 +191,13 @@ pub(super) fn access(
     balancers(ledger, listener, by_address, sends_address);
     rules.apply(&listener.name.clone(), listener, config);
     ledger.ignore(|line| is_listed(NO_EFFECT, line.keyword()));
+}
+
+/// Whether the socket also accepts IPv4 clients, which NGINX then sees as `::ffff:192.0.2.1`.
+pub(super) fn has_both_families(ledger: &WordLedger<'_>) -> bool {
+    ledger.last("listen").is_some_and(|line| {
+        line.word(1).starts_with("[::]") && line.words.iter().any(|word| word == "ipv6only=off")
+    })
 }
 
 /// Carries over the addresses of `allow`, `deny` or `set_real_ip_from`.
@@ -202,8 +216,8 @@ fn addresses_of(line: &Line<'_>) -> Option<IpRangeSet> {
     set
 }
 
-/// NGINX reads numbers with leading zeros as decimal, and does not compare IPv4 clients with mapped
-/// IPv6 addresses.
+/// NGINX reads numbers with leading zeros as decimal. A mapped address such as `::ffff:192.0.2.1`
+/// gives `None`, because it matches IPv4 clients only on some sockets.
 pub(super) fn network(text: &str) -> Option<Network> {
     if text.contains(':') {
         return text.parse::<Network>().ok().filter(|network| network.first().is_ipv6());
