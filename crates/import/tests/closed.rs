@@ -187,6 +187,7 @@ fn an_include_is_read_or_closes_the_listener() {
             (is_read, is_read),
             "{pattern}"
         );
+        assert_eq!(has_todo(&result, "create it empty"), pattern == "gone/*.conf", "{pattern}");
     }
 }
 

@@ -145,6 +145,17 @@ impl Reader<'_, '_> {
             {
                 return Ok(vec![Statement::new(directive.pos, vec!["load_module".to_owned()])]);
             }
+            Err(why @ PatternError::NoFolder) => {
+                let text = format!(
+                    "{pattern}: {why}. NGINX then includes nothing, but on its host the directory may have access rules. If it is missing there, too, create it empty"
+                );
+                return Ok(vec![Statement::unread(
+                    directive.pos,
+                    "include",
+                    "include".to_owned(),
+                    text,
+                )]);
+            }
             Err(why) => return Ok(vec![unread(pattern, &why.to_string())]),
         };
         let mut found = Vec::new();
