@@ -3,6 +3,7 @@
 use crate::AddressList;
 use crate::model::{DraftConfig, DraftListener};
 use crate::ranges::{IpRangeSet, UndecidedRanges};
+use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use tidegate_wire::network::Network;
 
@@ -87,6 +88,12 @@ pub(crate) enum AccessVerdict {
 #[derive(Default)]
 pub(crate) struct AccessRules {
     rules: Vec<(AccessVerdict, AddressMatch)>,
+    /// The indices in `rules` at which a list begins.
+    list_starts: Vec<usize>,
+    /// The files of other rules, such as limits and routes, which get a copy of their addresses.
+    pub(crate) other_files: Vec<String>,
+    /// A rule that is not in `rules` is reached by no client today, but will be when a list grows.
+    pub(crate) has_dormant_rule: bool,
     /// The addresses that no rule of the current list has matched.
     pub(crate) undecided: UndecidedRanges,
     /// Like `undecided`, with the addresses that only an allowlist has refused. They reach the
@@ -132,6 +139,7 @@ impl AccessRules {
     }
 
     pub(crate) fn begin_list(&mut self) {
+        self.list_starts.push(self.rules.len());
         self.undecided = UndecidedRanges::default();
         self.unnamed = UndecidedRanges::default();
     }
@@ -149,11 +157,18 @@ impl AccessRules {
         config: &mut DraftConfig<'_>,
     ) {
         let lists = self.lists();
-        let is_kept = |file: &&String| lists.contains(&Some(AccessFile::Kept((*file).clone())));
+        let kept = kept_files(&lists);
         let files = self.rules.iter().flat_map(|(_, addresses)| &addresses.files);
-        for file in files.filter(|file| !is_kept(file)) {
-            let text = "its addresses are copied; later changes to this file have no effect";
+        for file in files.chain(&self.other_files).filter(|file| !kept.contains(&file.as_str())) {
+            let text = "its addresses are copied, as far as they decide anything today; later changes to this file have no effect";
             listener.notes.explain(listener.pos, file, text);
+        }
+        if !self.follows_changes(&lists) {
+            let text = format!(
+                "the files of this listener serve the same clients today, but not after every change of {}, because they do not represent all rules beside it. Compare them with the rules: allow_file prevails over deny_file, and deny_file over only_file (docs/access-control.md)",
+                kept.join(" or ")
+            );
+            listener.notes.todo(listener.pos, "access rules", text);
         }
         if let [Some(_), ..] = lists {
             let text = "its addresses are exempt from all limits per address, and from bans (docs/storms-and-bans.md)";
@@ -201,6 +216,52 @@ impl AccessRules {
             is_exact(&accepted, set) && named.without(set).is_empty()
         });
         [allow, deny.or_else(|| AccessFile::new(&named)), Some(only)]
+    }
+
+    /// Whether `lists` still serve the same clients as the rules after any change of the files that
+    /// stay in use. For one address, it only matters which of the files have it, so it is enough to
+    /// try each file empty and with all addresses.
+    fn follows_changes(&self, lists: &[Option<AccessFile>; 3]) -> bool {
+        let kept = kept_files(lists);
+        if kept.is_empty() {
+            return true;
+        }
+        let matches = self.rules.iter().map(|(_, addresses)| addresses);
+        let computed = matches.filter(|addresses| addresses.origin == MatchOrigin::Computed);
+        let mut copied = computed.flat_map(|addresses| &addresses.files).chain(&self.other_files);
+        if self.has_dormant_rule || copied.any(|file| kept.contains(&file.as_str())) {
+            return false;
+        }
+        (0..1_u8 << kept.len()).all(|full_files| {
+            let content = |file: &str| {
+                let is_full = full_files >> kept.iter().position(|kept| *kept == file)? & 1 == 1;
+                Some(if is_full { IpRangeSet::all() } else { IpRangeSet::default() })
+            };
+            let [allow, deny, only] = lists.each_ref().map(|list| match list.as_ref()? {
+                AccessFile::Kept(file) => content(file),
+                AccessFile::New(networks) => Some(IpRangeSet::new(networks.iter().copied())),
+            });
+            let listed = only.unwrap_or_else(IpRangeSet::all).without(&deny.unwrap_or_default());
+            let served = IpRangeSet::union([&listed, &allow.unwrap_or_default()]);
+            served == self.refused_with(content).complement()
+        })
+    }
+
+    /// The addresses that the rules would refuse if some files had another `content`.
+    fn refused_with(&self, content: impl Fn(&str) -> Option<IpRangeSet>) -> IpRangeSet {
+        let mut changed = Self::default();
+        for (index, (verdict, addresses)) in self.rules.iter().enumerate() {
+            if self.list_starts.binary_search(&index).is_ok() {
+                changed.begin_list();
+            }
+            let set = match addresses.files.first().and_then(|file| content(file)) {
+                Some(set) if addresses.origin == MatchOrigin::OutsideOfFile => set.complement(),
+                Some(set) => set,
+                None => addresses.set.clone(),
+            };
+            changed.add(*verdict, AddressMatch::new(set));
+        }
+        changed.refused()
     }
 
     /// Whether only one rule refuses "all others". A second one would set bounds to the growth of a
@@ -269,6 +330,15 @@ impl AccessRules {
         text.extend(networks.iter().map(|network| format!("{network}\n")));
         text
     }
+}
+
+/// The operator's files among the lists, each once.
+fn kept_files(lists: &[Option<AccessFile>; 3]) -> Vec<&str> {
+    let files = lists.iter().flatten().filter_map(|list| match list {
+        AccessFile::Kept(file) => Some(file.as_str()),
+        AccessFile::New(_) => None,
+    });
+    files.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Returns the name of a file with this text. Listeners of the same source share it. Lists for
@@ -340,6 +410,29 @@ mod tests {
             panic!("not only_file alone");
         };
         assert_eq!(only.len(), 10_000);
+    }
+
+    #[test]
+    fn a_file_that_stays_in_use_is_exact_only_if_the_lists_represent_the_rules_beside_it() {
+        for (text, is_exact) in [
+            ("deny office", true),
+            ("deny !office; deny @11.0.0.1", true),
+            ("deny 11.0.0.1; allow office; deny all", true),
+            ("deny office; allow 11.0.0.1", true),
+            ("allow 10.0.0.1; deny office; limit all", true),
+            ("allow 11.0.0.1; deny 12.0.0.1", true),
+            // The file may get the accepted address, or lose the refused one.
+            ("allow 11.0.0.1; deny office", false),
+            ("deny 10.0.0.1; deny office", false),
+            ("allow 10.0.0.1; deny !office", false),
+            ("allow office; deny 11.0.0.1; deny all", false),
+            ("deny 11.0.0.1; allow office; limit all", false),
+            ("deny office; limit !10.0.0.0/7", false),
+        ] {
+            let mut rules = AccessRules::default();
+            text.split("; ").for_each(|rule| add(&mut rules, rule));
+            assert_eq!(rules.follows_changes(&rules.lists()), is_exact, "{text}");
+        }
     }
 
     #[test]

@@ -19,6 +19,8 @@ pub(super) struct BackendChoice {
     pub(super) fallback: Option<String>,
     /// A `use_backend` line could not be converted.
     pub(super) is_incomplete: bool,
+    /// The files whose addresses are copied into `rules`.
+    pub(super) files: Vec<String>,
 }
 
 impl BackendChoice {
@@ -92,6 +94,9 @@ impl<'a> BackendChooser<'a, '_> {
         {
             let text = "chooses by protocol, but a listener has one; give the other clients a port of their own";
             line.note(NoteLevel::Todo, &format!("use_backend {backend}"), text);
+        }
+        for alternative in &condition.alternatives {
+            choice.files.extend_from_slice(&alternative.addresses.files);
         }
         if choice.fallback.is_some() && !condition.alternatives.is_empty() {
             return Err(ChoiceError::AfterFallback);

@@ -185,25 +185,30 @@ impl<'a> RuleList<'a, '_> {
         }
     }
 
-    /// Records a rule by address that no client reaches today, but will when an allowlist grows.
+    /// Records a rule that no client reaches today, but will when an allowlist grows.
     fn keep_for_later(&mut self, action: &str, alternatives: &[Alternative]) {
         let verdict = match action {
-            "accept" | "allow" => AccessVerdict::Accept,
-            _ if is_listed(REFUSALS, action) => AccessVerdict::Refuse,
-            _ => return,
+            "accept" | "allow" => Some(AccessVerdict::Accept),
+            _ if is_listed(REFUSALS, action) => Some(AccessVerdict::Refuse),
+            _ if is_listed(NO_EFFECT, action) => return,
+            _ => None,
         };
-        for alternative in alternatives.iter().filter(|one| one.tests.is_empty()) {
-            if !self.found.access.unnamed.is_empty() {
-                self.found.access.add(verdict, alternative.addresses.clone());
+        let access = &mut self.found.access;
+        for alternative in alternatives {
+            match verdict.filter(|_| alternative.tests.is_empty()) {
+                _ if access.unnamed.is_empty() => {}
+                Some(verdict) => drop(access.add(verdict, alternative.addresses.clone())),
+                None => access.has_dormant_rule = true,
             }
         }
     }
 
     /// The addresses for which a rule takes effect. `None` if that depends on more than the
     /// address.
-    fn reached(&self, alternatives: &[Alternative]) -> Option<IpRangeSet> {
+    fn reached(&mut self, alternatives: &[Alternative]) -> Option<IpRangeSet> {
         match alternatives {
             [one] if one.tests.is_empty() && self.exception.is_none() => {
+                self.found.access.other_files.extend_from_slice(&one.addresses.files);
                 Some(self.found.access.undecided.to_set().within(&one.addresses.set))
             }
             _ => None,
@@ -231,6 +236,7 @@ impl<'a> RuleList<'a, '_> {
                 self.found.access.add(AccessVerdict::Refuse, alternative.addresses.clone());
             }
             [(AclTest::Above(test), true)] => {
+                self.found.access.other_files.extend_from_slice(&alternative.addresses.files);
                 let addresses =
                     self.found.access.undecided.to_set().within(&alternative.addresses.set);
                 self.found.limits.add(line, test, self.proxy.name(), self.stage, addresses);
