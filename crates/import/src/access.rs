@@ -138,6 +138,18 @@ impl AccessRules {
         has_effect
     }
 
+    /// Adds a list that refuses all but these addresses. Without any, it adds nothing.
+    pub(crate) fn add_allowlist(&mut self, accepted: &[AddressMatch]) {
+        if accepted.is_empty() {
+            return;
+        }
+        self.begin_list();
+        for addresses in accepted {
+            self.add(AccessVerdict::Accept, addresses.clone());
+        }
+        self.add(AccessVerdict::Refuse, AddressMatch::everyone());
+    }
+
     pub(crate) fn begin_list(&mut self) {
         self.list_starts.push(self.rules.len());
         self.undecided = UndecidedRanges::default();

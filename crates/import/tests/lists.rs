@@ -91,3 +91,20 @@ fn a_list_of_a_route_or_a_limit_is_named_as_copied() {
         assert!(text.contains("office: its addresses are copied"), "{text}");
     }
 }
+
+#[test]
+fn routes_by_address_without_a_default_are_an_allowlist() {
+    let one = Source::new("use_backend a if { src -f office }").import();
+    assert_eq!((one.todos, one.closed.len()), (0, 0), "{}", one.text);
+    assert!(one.text.contains("\nonly_file = \"office\"") && !one.text.contains("rules ="));
+
+    let two = Source::new("use_backend a if { src 10.1.0.1 }; use_backend b if { src 10.2.0.1 }");
+    let two = two.import();
+    let routes = "\npool = \"b\"\nrules = [{ address = \"10.1.0.1\", pool = \"a\" }]\n";
+    assert!(two.text.contains(routes), "{}", two.text);
+    assert_eq!(two.lists[0].name, "m.only.cidr");
+    assert_eq!(two.lists[0].text, "10.1.0.1\n10.2.0.1\n");
+
+    let by_more = Source::new("use_backend a if { src 10.1.0.1 } { rand(100) lt 50 }").import();
+    assert_eq!(by_more.closed.len(), 1, "{}", by_more.text);
+}

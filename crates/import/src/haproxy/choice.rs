@@ -3,6 +3,7 @@
 use super::acl::{self, AclTest};
 use super::condition::{Acls, Alternative, Received};
 use super::section::Proxy;
+use crate::access::AddressMatch;
 use crate::ledger::{Line, WordLedger};
 use crate::note::NoteLevel;
 use crate::sources::{FileAccess, read_list};
@@ -21,6 +22,10 @@ pub(super) struct BackendChoice {
     pub(super) is_incomplete: bool,
     /// The files whose addresses are copied into `rules`.
     pub(super) files: Vec<String>,
+    /// The clients that get a backend, if the source refuses the others for lack of a default.
+    pub(super) only: Vec<AddressMatch>,
+    /// The addresses of each entry in `rules`, until [`Self::finish`] writes them there.
+    addresses: Vec<AddressMatch>,
 }
 
 impl BackendChoice {
@@ -30,6 +35,31 @@ impl BackendChoice {
             self.rules.iter().map(|(_, name)| name).chain(&self.default).chain(&self.fallback);
         let mut seen = HashSet::new();
         all.map(String::as_str).filter(|name| seen.insert(*name)).collect()
+    }
+
+    fn add_rule(&mut self, tests: TomlTable, addresses: AddressMatch, backend: &str) {
+        self.rules.push((tests, backend.to_owned()));
+        self.addresses.push(addresses);
+    }
+
+    /// Without a default, rules by address alone are an allowlist. The last backend then takes the
+    /// place of the default.
+    fn finish(mut self) -> Self {
+        let is_by_address = self.rules.iter().all(|(tests, _)| tests.is_empty());
+        if self.default.is_none() && is_by_address && !self.is_incomplete {
+            self.default = self.rules.last().map(|(_, backend)| backend.clone());
+            self.only.clone_from(&self.addresses);
+            while self.rules.last().is_some_and(|(_, last)| Some(last) == self.default.as_ref()) {
+                self.rules.pop();
+            }
+        }
+        for ((rule, _), addresses) in self.rules.iter_mut().zip(&self.addresses) {
+            self.files.extend_from_slice(&addresses.files);
+            if !addresses.is_everyone() {
+                rule.set("address", TomlValue::one_or_more(addresses.set.texts()));
+            }
+        }
+        self
     }
 }
 
@@ -75,7 +105,7 @@ impl<'a> BackendChooser<'a, '_> {
                 }
             }
         }
-        choice
+        choice.finish()
     }
 
     /// Converts one `use_backend` line into `choice`. Returns whether it decides about all clients,
@@ -95,9 +125,6 @@ impl<'a> BackendChooser<'a, '_> {
             let text = "chooses by protocol, but a listener has one; give the other clients a port of their own";
             line.note(NoteLevel::Todo, &format!("use_backend {backend}"), text);
         }
-        for alternative in &condition.alternatives {
-            choice.files.extend_from_slice(&alternative.addresses.files);
-        }
         if choice.fallback.is_some() && !condition.alternatives.is_empty() {
             return Err(ChoiceError::AfterFallback);
         }
@@ -106,6 +133,8 @@ impl<'a> BackendChooser<'a, '_> {
             return Ok(true);
         }
         if is_always {
+            let matches = condition.alternatives.into_iter().map(|one| one.addresses);
+            choice.files.extend(matches.flat_map(|addresses| addresses.files));
             choice.default = Some(backend.to_owned());
             return Ok(true);
         }
@@ -118,14 +147,16 @@ impl<'a> BackendChooser<'a, '_> {
                 {
                     choice.fallback = Some(backend.to_owned());
                 }
-                _ if alternative.addresses.set.is_empty() => {}
+                _ if alternative.addresses.set.is_empty() => {
+                    choice.files.extend_from_slice(&alternative.addresses.files);
+                }
                 _ => {
                     let rule = rule(alternative)
                         .ok_or_else(|| ChoiceError::Condition(alternative.describe()))?;
                     if rule.has("percent") {
                         note_share(line, choice);
                     }
-                    choice.rules.push((rule, backend.to_owned()));
+                    choice.add_rule(rule, alternative.addresses.clone(), backend);
                 }
             }
         }
@@ -150,7 +181,7 @@ impl<'a> BackendChooser<'a, '_> {
         let mut add = |pattern: String, backend: &str| {
             let mut rule = TomlTable::default();
             rule.set("sni", pattern);
-            choice.rules.push((rule, backend.to_owned()));
+            choice.add_rule(rule, AddressMatch::everyone(), backend);
         };
         for entry in acl::entries(&text) {
             let (name, backend) = entry.split_once(char::is_whitespace)?;
@@ -185,7 +216,7 @@ fn note_share(line: &Line<'_>, choice: &BackendChoice) {
     }
 }
 
-/// The conditions of an entry in `rules`, which has each key once and cannot negate.
+/// The tests of an entry in `rules`, which has each key once and cannot negate.
 fn rule(alternative: &Alternative) -> Option<TomlTable> {
     let mut rule = TomlTable::default();
     for test in &alternative.tests {
@@ -200,9 +231,6 @@ fn rule(alternative: &Alternative) -> Option<TomlTable> {
             return None;
         }
         rule.set(key, value);
-    }
-    if !alternative.addresses.is_everyone() {
-        rule.set("address", TomlValue::one_or_more(alternative.addresses.set.texts()));
     }
     Some(rule)
 }

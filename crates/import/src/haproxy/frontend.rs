@@ -253,6 +253,7 @@ impl<'a> Port<'a> {
             BackendChooser { proxy: self.proxy, acls: &mut acls, received, files, sni_fetches }
                 .choose(ledger);
         rules.access.other_files.extend_from_slice(&choice.files);
+        rules.access.add_allowlist(&choice.only);
         let names = choice.names();
         let backends = names.iter().filter_map(|name| self.context.backends.get(name).copied());
         let backends = backends.filter(|backend| !std::ptr::eq(*backend, self.proxy));
