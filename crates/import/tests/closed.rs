@@ -45,11 +45,13 @@ frontend mqtt
  acl lan src 10.0.0.0/8
  tcp-request connection accept if lan
  tcp-request connection reject if { src 192.0.2.0/24 } || !lan
- use_backend one if { ssl_fc_sni a.example } { src 10.1.0.0/16 }
+ use_backend two if { ssl_fc_sni a.example } { src 10.1.0.0/16 }
  default_backend one
 backend one
  default-server maxconn 5
  server a 10.0.0.1:1883 check
+backend two
+ server a 10.0.0.2:1883
 ";
 
 const NGINX: &str = "stream {
@@ -522,4 +524,27 @@ fn on_a_socket_for_both_families_ipv6_rules_of_nginx_can_refuse_ipv4_clients() {
     let by_map = "stream { map $remote_addr $pool { 10.0.0.9 10.0.0.2:1883; default 10.0.0.1:1883; } \
                   server { listen [::]:1883 ipv6only=off; proxy_pass $pool; } }";
     assert_eq!(convert(&[("f", by_map)]).closed.len(), 2);
+}
+
+#[test]
+fn an_unknown_route_closes_the_listener_unless_it_changes_no_backend() {
+    let unknown = "if { path /a } { path /b }";
+    for (routes, is_closed) in [
+        (format!("use_backend a {unknown}"), false),
+        (format!("use_backend b if {{ src 10.0.0.9 }}\n use_backend a {unknown}"), false),
+        (format!("use_backend a {unknown}\n use_backend b if {{ src 10.0.0.9 }}"), true),
+        (format!("use_backend b {unknown}"), true),
+    ] {
+        let text = format!(
+            "frontend m\n bind :1883\n {routes}\n default_backend a\n\
+             backend a\n server s 10.0.0.1:1883\nbackend b\n server s 10.0.0.2:1883\n"
+        );
+        let closed = convert(&[("f", &text)]).closed;
+        let reasons: String = closed.into_iter().flat_map(|listener| listener.reasons).collect();
+        assert_eq!(
+            reasons.matches("does not wait for").count(),
+            usize::from(is_closed),
+            "{routes}"
+        );
+    }
 }

@@ -89,13 +89,18 @@ impl<'a> BackendChooser<'a, '_> {
         let default = self.proxy.default_backend().map(str::to_owned);
         let mut choice = BackendChoice { default, ..BackendChoice::default() };
         let mut is_decided = false;
-        for line in ledger.all(&["use_backend"]) {
+        let lines = ledger.all(&["use_backend"]);
+        let last_other =
+            lines.iter().rposition(|line| Some(line.word(1)) != self.proxy.default_backend());
+        for (index, line) in lines.into_iter().enumerate() {
             if is_decided {
                 line.ignore();
                 continue;
             }
             match self.line(line, &mut choice) {
                 Ok(matches_all) => is_decided = matches_all,
+                // From here on, each client gets the default backend, whatever the condition says.
+                Err(_) if last_other.is_none_or(|last| index > last) => {}
                 Err(by) => {
                     choice.is_incomplete = true;
                     line.close(

@@ -7,7 +7,7 @@ use crate::ledger::{Line, WordLedger};
 use crate::model::DraftProtocol;
 use crate::ranges::IpRangeSet;
 use crate::sources::FileAccess;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 /// Maximum number of alternatives that a condition is split into.
@@ -57,7 +57,8 @@ impl Alternative {
             _ => "rand",
         });
         let address = (!self.addresses.is_everyone()).then_some("src");
-        names.chain(address).collect::<Vec<_>>().join(" and ")
+        let mut seen = HashSet::new();
+        names.chain(address).filter(|name| seen.insert(*name)).collect::<Vec<_>>().join(" and ")
     }
 }
 
