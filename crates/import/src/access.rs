@@ -2,7 +2,9 @@
 
 use crate::AddressList;
 use crate::model::{DraftConfig, DraftListener};
+use crate::note::NoteLevel;
 use crate::ranges::{IpRangeSet, UndecidedRanges};
+use crate::value::TomlTable;
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use tidegate_wire::network::Network;
@@ -106,6 +108,14 @@ pub(crate) struct AccessRules {
     pub(crate) limited: Option<IpRangeSet>,
 }
 
+/// Rules with their result, which the other ports of a section use again.
+pub(crate) struct ConvertedAccess {
+    rules: AccessRules,
+    settings: TomlTable,
+    /// The level, the subject and the text of each comment.
+    notes: Vec<(NoteLevel, String, String)>,
+}
+
 #[derive(Debug, PartialEq, Eq)]
 enum AccessFile {
     Kept(String),
@@ -163,29 +173,50 @@ impl AccessRules {
     /// Sets `allow_file`, `deny_file` and `only_file`. `base` names the files that have to be
     /// written.
     pub(crate) fn apply(
-        &self,
+        self,
         base: &str,
         listener: &mut DraftListener,
         config: &mut DraftConfig<'_>,
     ) {
+        let known = config.last_access.take().filter(|last| last.rules.is_like(&self));
+        let converted = known.unwrap_or_else(|| self.convert(base, config));
+        for (level, what, text) in &converted.notes {
+            listener.notes.add(listener.pos, what, text.clone(), *level);
+        }
+        listener.settings.extend(converted.settings.clone());
+        config.last_access = Some(converted);
+    }
+
+    /// Whether both give the same lists. The other fields follow from those that are compared.
+    fn is_like(&self, other: &Self) -> bool {
+        self.rules == other.rules
+            && self.list_starts == other.list_starts
+            && self.other_files == other.other_files
+            && self.has_dormant_rule == other.has_dormant_rule
+            && self.limited == other.limited
+    }
+
+    fn convert(self, base: &str, config: &mut DraftConfig<'_>) -> ConvertedAccess {
         let lists = self.lists();
         let kept = kept_files(&lists);
+        let mut notes = Vec::new();
         let files = self.rules.iter().flat_map(|(_, addresses)| &addresses.files);
         for file in files.chain(&self.other_files).filter(|file| !kept.contains(&file.as_str())) {
             let text = "its addresses are copied, as far as they decide anything today; later changes to this file have no effect";
-            listener.notes.explain(listener.pos, file, text);
+            notes.push((NoteLevel::Explains, file.clone(), text.to_owned()));
         }
         if !self.follows_changes(&lists) {
             let text = format!(
                 "the files of this listener serve the same clients today, but not after every change of {}, because they do not represent all rules beside it. Compare them with the rules: allow_file prevails over deny_file, and deny_file over only_file (docs/access-control.md)",
                 kept.join(" or ")
             );
-            listener.notes.todo(listener.pos, "access rules", text);
+            notes.push((NoteLevel::Todo, "access rules".to_owned(), text));
         }
         if let [Some(_), ..] = lists {
             let text = "its addresses are exempt from all limits per address, and from bans (docs/storms-and-bans.md)";
-            listener.notes.explain(listener.pos, "allow_file", text);
+            notes.push((NoteLevel::Explains, "allow_file".to_owned(), text.to_owned()));
         }
+        let mut settings = TomlTable::default();
         for (verb, list) in ["allow", "deny", "only"].into_iter().zip(lists) {
             let path = list.map(|list| match list {
                 AccessFile::Kept(path) => path,
@@ -193,8 +224,9 @@ impl AccessRules {
                     new_list(config, &format!("{base}.{verb}.cidr"), self.file_text(&networks))
                 }
             });
-            listener.settings.set_some(&format!("{verb}_file"), path);
+            settings.set_some(&format!("{verb}_file"), path);
         }
+        ConvertedAccess { rules: self, settings, notes }
     }
 
     /// The contents of `allow_file`, `deny_file` and `only_file`, in that order. `allow_file` gets

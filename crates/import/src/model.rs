@@ -1,6 +1,7 @@
 //! What all formats are converted to: listeners and pools, with tidegate's settings and comments.
 
 use crate::AddressList;
+use crate::access::ConvertedAccess;
 use crate::differences::{NO_STICK_TABLE, OTHER_HASH, WAITS_FOR_BROKER};
 use crate::ledger::Statement;
 use crate::note::{LeftOutLines, Note, NoteLevel, Notes, SourcePos};
@@ -29,6 +30,8 @@ pub(crate) struct DraftConfig<'f> {
     pub(crate) entries: Vec<DraftEntry>,
     pub(crate) pools: Vec<DraftPool>,
     pub(crate) lists: Vec<AddressList>,
+    /// The access rules of the last listener.
+    pub(crate) last_access: Option<ConvertedAccess>,
     pub(crate) left_out: LeftOutLines,
     pub(crate) resolvers: Vec<DraftResolver>,
     /// Addresses that the source listens on, and that did not become a listener.
@@ -285,6 +288,7 @@ impl<'f> DraftConfig<'f> {
             entries: Vec::new(),
             pools: Vec::new(),
             lists: Vec::new(),
+            last_access: None,
             left_out: LeftOutLines::default(),
             resolvers: Vec::new(),
             listener_names: TakenNames::new(),

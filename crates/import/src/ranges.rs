@@ -88,25 +88,36 @@ impl IpRangeSet {
     }
 }
 
-/// The addresses that no rule has matched so far. Removing a range takes logarithmic time, so that
-/// long lists of rules stay fast.
+/// The addresses that no rule has matched so far.
 pub(crate) struct UndecidedRanges {
-    /// The last address of each range by its first one.
-    v4: BTreeMap<u128, u128>,
-    v6: BTreeMap<u128, u128>,
+    v4: RemainingRanges,
+    v6: RemainingRanges,
 }
+
+/// The undecided addresses of one family.
+enum RemainingRanges {
+    /// Each rule takes a pass over all ranges, which is fastest for a few rules with long lists.
+    Sorted { ranges: Ranges, passes: usize },
+    /// The last address of each range by its first one. Removing a range takes logarithmic time,
+    /// so that long lists of rules stay fast.
+    Tree(BTreeMap<u128, u128>),
+}
+
+/// The number of rules after which the undecided ranges move into a tree.
+const PASSES_MAX: usize = 8;
 
 impl Default for UndecidedRanges {
     fn default() -> Self {
         let IpRangeSet { v4, v6 } = IpRangeSet::all();
-        Self { v4: v4.into_iter().collect(), v6: v6.into_iter().collect() }
+        let sorted = |ranges| RemainingRanges::Sorted { ranges, passes: 0 };
+        Self { v4: sorted(v4), v6: sorted(v6) }
     }
 }
 
 impl UndecidedRanges {
     /// Removes addresses, and returns those that were there.
     pub(crate) fn take(&mut self, set: &IpRangeSet) -> IpRangeSet {
-        IpRangeSet { v4: take(&mut self.v4, &set.v4), v6: take(&mut self.v6, &set.v6) }
+        IpRangeSet { v4: self.v4.take(&set.v4), v6: self.v6.take(&set.v6) }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -114,8 +125,38 @@ impl UndecidedRanges {
     }
 
     pub(crate) fn to_set(&self) -> IpRangeSet {
-        let ranges = |map: &BTreeMap<u128, u128>| map.clone().into_iter().collect();
-        IpRangeSet { v4: ranges(&self.v4), v6: ranges(&self.v6) }
+        IpRangeSet { v4: self.v4.to_ranges(), v6: self.v6.to_ranges() }
+    }
+}
+
+impl RemainingRanges {
+    fn take(&mut self, wanted: &Ranges) -> Ranges {
+        match self {
+            Self::Tree(tree) => take(tree, wanted),
+            Self::Sorted { ranges, passes } => {
+                let rest = difference(ranges, wanted);
+                let taken = difference(ranges, &rest);
+                *self = match *passes + 1 {
+                    PASSES_MAX => Self::Tree(rest.into_iter().collect()),
+                    passes => Self::Sorted { ranges: rest, passes },
+                };
+                taken
+            }
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        match self {
+            Self::Sorted { ranges, .. } => ranges.is_empty(),
+            Self::Tree(tree) => tree.is_empty(),
+        }
+    }
+
+    fn to_ranges(&self) -> Ranges {
+        match self {
+            Self::Sorted { ranges, .. } => ranges.clone(),
+            Self::Tree(tree) => tree.clone().into_iter().collect(),
+        }
     }
 }
 
@@ -229,6 +270,7 @@ mod tests {
         fn a_difference_has_the_addresses_of_one_and_not_of_the_other(
             left in prop::collection::vec((0_u8..16, 28_u8..=32), 0..6),
             right in prop::collection::vec((0_u8..16, 28_u8..=32), 0..6),
+            earlier_rules in 0..=PASSES_MAX,
         ) {
             let set = |parts: &[(u8, u8)]| {
                 let networks = parts.iter().map(|(low, prefix)| {
@@ -243,6 +285,9 @@ mod tests {
             };
             let (less, both) = (left.without(&right), IpRangeSet::union([&left, &right]));
             let mut undecided = UndecidedRanges::default();
+            for _ in 0..earlier_rules {
+                undecided.take(&IpRangeSet::default());
+            }
             prop_assert_eq!(&undecided.take(&right), &right);
             prop_assert_eq!(&undecided.take(&left), &less);
             prop_assert_eq!(undecided.to_set(), both.complement());

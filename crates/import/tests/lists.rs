@@ -108,3 +108,15 @@ fn routes_by_address_without_a_default_are_an_allowlist() {
     let by_more = Source::new("use_backend a if { src 10.1.0.1 } { rand(100) lt 50 }").import();
     assert_eq!(by_more.closed.len(), 1, "{}", by_more.text);
 }
+
+#[test]
+fn a_list_is_read_once_and_applies_to_each_port_that_its_rule_has() {
+    let source = Source::new(
+        "bind :2000-2019; connection reject unless { src -f office }; \
+         connection reject if { src -f feed } { dst_port 2005 }; default_backend a",
+    );
+    let text = source.import().text;
+    assert_eq!(source.list_reads.get(), 2);
+    assert_eq!(text.matches("\nonly_file = \"office\"").count(), 21, "{text}");
+    assert_eq!(text.matches("\ndeny_file = \"feed\"").count(), 1, "{text}");
+}

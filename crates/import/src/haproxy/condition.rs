@@ -7,6 +7,7 @@ use crate::ledger::{Line, WordLedger};
 use crate::model::DraftProtocol;
 use crate::ranges::IpRangeSet;
 use crate::sources::FileAccess;
+use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
@@ -73,12 +74,27 @@ pub(super) struct Condition {
     pub(super) tests_protocol: bool,
 }
 
+/// The tests that read a file, by their words. A list may have a million lines, so it is read once
+/// for all ports and sections.
+#[derive(Default)]
+pub(super) struct FileTests(RefCell<HashMap<Vec<String>, AclTest>>);
+
+impl FileTests {
+    fn test(&self, words: &[String], files: &dyn FileAccess) -> AclTest {
+        if !words.iter().any(|word| word == "-f") {
+            return acl::test(words, files);
+        }
+        self.0.borrow_mut().entry(words.to_vec()).or_insert_with(|| acl::test(words, files)).clone()
+    }
+}
+
 /// The ACLs of a section.
 pub(super) struct Acls<'a> {
     lines: HashMap<&'a str, Vec<&'a Line<'a>>>,
     read: HashMap<&'a str, Rc<[AclTest]>>,
     clients: ServedClients<'a>,
     files: &'a dyn FileAccess,
+    file_tests: &'a FileTests,
 }
 
 /// The index of `if` or `unless`, or else the number of words.
@@ -92,12 +108,13 @@ impl<'a> Acls<'a> {
         ledger: &'a WordLedger<'a>,
         clients: ServedClients<'a>,
         files: &'a dyn FileAccess,
+        file_tests: &'a FileTests,
     ) -> Self {
         let mut lines: HashMap<_, Vec<_>> = HashMap::new();
         for line in ledger.all(&["acl"]) {
             lines.entry(line.word(1)).or_default().push(line);
         }
-        Self { lines, read: HashMap::new(), clients, files }
+        Self { lines, read: HashMap::new(), clients, files, file_tests }
     }
 
     /// The tests of a name, of which one has to hold. Those of addresses are joined, because there
@@ -111,7 +128,7 @@ impl<'a> Acls<'a> {
             for line in lines {
                 // An unknown test is reported with the rules that depend on it.
                 line.carry_all();
-                match (acl::test(line.from(2), self.files), tests.last_mut()) {
+                match (self.file_tests.test(line.from(2), self.files), tests.last_mut()) {
                     (AclTest::Source(addresses), _) => sources.push(addresses),
                     (AclTest::PassthroughSni(more), Some(AclTest::PassthroughSni(known))) => {
                         known.extend(more);
@@ -156,7 +173,7 @@ impl<'a> Acls<'a> {
                 "{" => {
                     let inner: Vec<_> =
                         words.by_ref().take_while(|word| *word != "}").cloned().collect();
-                    [acl::test(&inner, self.files)].into()
+                    [self.file_tests.test(&inner, self.files)].into()
                 }
                 name => self.named(name),
             };

@@ -240,7 +240,8 @@ impl<'a> Port<'a> {
             verify: parameters.named(&["verify"]).last().map_or("", |verify| verify.value),
             path: self.route.map_or("", |route| &route.path),
         };
-        let mut acls = Acls::new(ledger, clients, files);
+        let file_tests = &self.context.file_tests;
+        let mut acls = Acls::new(ledger, clients, files, file_tests);
         let mut rules = RequestRules { has_data: self.route.is_some(), ..RequestRules::default() };
         rules.read(self.proxy, ledger, &mut acls);
         let received = if rules.has_data { Received::Data } else { Received::Handshake };
@@ -269,7 +270,7 @@ impl<'a> Port<'a> {
         for (backend, ledger) in &backends {
             let known = rules.refusals.len();
             let withheld = rules.withheld_headers.len();
-            rules.read(backend, ledger, &mut Acls::new(ledger, clients, files));
+            rules.read(backend, ledger, &mut Acls::new(ledger, clients, files, file_tests));
             for (_, line) in rules.refusals.iter().skip(known).filter(|_| names.len() > 1) {
                 line.note(NoteLevel::Closes, line.keyword(), "refuses only clients of this backend; the rules of tidegate are for all clients of a listener");
             }

@@ -25,6 +25,7 @@ use crate::ledger::report_unsettled;
 use crate::model::DraftConfig;
 use crate::note::{NoteLevel, Notes};
 use crate::sources::ImportError;
+use condition::FileTests;
 use global::Global;
 use section::{HaproxySections, Proxy};
 use std::collections::HashMap;
@@ -38,6 +39,7 @@ struct ImportContext<'s> {
     tables: HashMap<&'s str, &'s Proxy<'s>>,
     /// The expressions of `set-var`, by the action with the variable's name.
     variables: HashMap<&'s str, String>,
+    file_tests: FileTests,
 }
 
 /// Converts all files together, as `haproxy -f` reads them.
@@ -59,6 +61,7 @@ pub(crate) fn import(
         backends: by_name(|proxy| proxy.header.keyword() != "frontend" && !proxy.is_disabled()),
         tables: by_name(|proxy| proxy.last("stick-table").is_some()),
         variables: assignments.collect(),
+        file_tests: FileTests::default(),
     };
     for proxy in proxies.iter().filter(|proxy| proxy.last("bind").is_some()) {
         if proxy.is_disabled() {
