@@ -9,7 +9,8 @@ use super::table::join;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use tidegate_relay::listener::ListKind;
 use tidegate_tier::sort::SharedSort as _;
 
 /// The state while one file is read.
@@ -21,6 +22,8 @@ pub(super) struct ConfigContext<'a> {
     diagnostics: RefCell<Diagnostics>,
     /// The declarations of all keys. `Some` when they are collected instead of reading a file.
     declared: Option<RefCell<Vec<Declaration>>>,
+    /// The address lists that have been read without a mistake.
+    pub(super) valid_lists: RefCell<Vec<(ListKind, PathBuf)>>,
 }
 
 /// What is collected while a file is read.
@@ -64,7 +67,14 @@ impl<'a> ConfigContext<'a> {
         let starts =
             text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n').map(|(at, _)| at + 1);
         let lines = std::iter::once(0).chain(starts).collect();
-        Self { file, env, lines, diagnostics: RefCell::default(), declared: None }
+        Self {
+            file,
+            env,
+            lines,
+            diagnostics: RefCell::default(),
+            declared: None,
+            valid_lists: RefCell::default(),
+        }
     }
 
     /// Collects declarations instead of reading a file: every table is present and empty.

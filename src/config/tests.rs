@@ -238,3 +238,52 @@ fn auto_is_the_default_of_the_timeouts_that_wait_for_the_keep_alive() {
     assert_eq!(written.slow_timeout, auto.slow_timeout);
     assert_eq!(written.tcp_keepalive, auto.tcp_keepalive);
 }
+
+/// A host on which each file is a list with one address.
+#[derive(Default)]
+struct ListHost {
+    reads: std::cell::Cell<usize>,
+}
+
+impl Environment for ListHost {
+    fn variable(&self, name: &str) -> Option<String> {
+        BareHost.variable(name)
+    }
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.reads.set(self.reads.get() + usize::from(path.ends_with("only.cidr")));
+        Ok(b"10.0.0.1\n".to_vec())
+    }
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        BareHost.list(folder)
+    }
+    fn host_name(&self) -> String {
+        BareHost.host_name()
+    }
+    fn is_folder(&self, path: &Path) -> bool {
+        BareHost.is_folder(path)
+    }
+    fn now(&self) -> SystemTime {
+        BareHost.now()
+    }
+    fn exposed(&self, path: &Path) -> Option<u32> {
+        BareHost.exposed(path)
+    }
+    fn is_own_address(&self, ip: IpAddr) -> bool {
+        BareHost.is_own_address(ip)
+    }
+    fn descriptors_max(&self) -> u64 {
+        BareHost.descriptors_max()
+    }
+}
+
+#[test]
+fn a_list_of_several_listeners_is_checked_once() {
+    let listener =
+        |port| format!("[[listeners]]\nbind = '127.0.0.1:{port}'\nonly_file = 'only.cidr'\n");
+    let listeners = [1883, 1884, 1885].map(listener).concat();
+    let text = format!("pools.p.endpoints = ['127.0.0.11:1883']\n{listeners}");
+    let host = ListHost::default();
+    let loaded = parse(Path::new("tidegate.toml"), &text, &host).unwrap();
+    assert!(loaded.config.listeners.iter().all(|listener| listener.lists.only.is_some()));
+    assert_eq!(host.reads.get(), 1);
+}

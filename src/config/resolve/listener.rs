@@ -267,8 +267,17 @@ fn prefixes(table: &ConfigTable<'_>, default: Prefixes) -> Prefixes {
 fn address_list(kind: ListKind, value: &ConfigValue<'_>) -> Option<PathBuf> {
     let allowed = "a file with an address or a range such as 10.0.0.0/8 in each line";
     let path = value.file_path(allowed)?;
+    // A list may have a million lines, and twenty listeners.
+    let valid = &value.context().valid_lists;
+    let list = (kind, path.clone());
+    if valid.borrow().contains(&list) {
+        return Some(path);
+    }
     match read_list(kind, &path, |path| value.env().read_long(path)) {
-        Ok(_) => Some(path),
+        Ok(_) => {
+            valid.borrow_mut().push(list);
+            Some(path)
+        }
         Err(error) => value.mistake(Chain(&error)),
     }
 }
