@@ -7,7 +7,7 @@ use super::{CliError, counted, eprint_line, print_line};
 use crate::config::{self, Environment, LoadedConfig, System};
 use anyhow::Context as _;
 use clap::Args;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -90,10 +90,11 @@ pub(super) fn accepted(
     let Conversion { imported, checked } =
         Conversion::check(tables.output(), Path::new(""), true, &System);
     let mut problems = closed_listeners(&imported);
-    problems.extend(checked.err().map(|errors| errors.to_string()));
-    if problems.is_empty() {
+    if problems.is_empty() && checked.is_ok() {
         return Ok((tables, imported.lists));
     }
+    problems.extend(left_out_ports(&imported));
+    problems.extend(checked.err().map(|errors| errors.to_string()));
     print_line(imported.text.trim_end())?;
     problems.push("nothing was written, and the import is printed instead; correct these points in a copy of the source, or run the command where its files are (docs/haproxy.md#read-the-result)".to_owned());
     Err(CliError::Refused(problems))
@@ -118,6 +119,13 @@ fn closed_listeners(imported: &ImportOutput) -> Vec<String> {
     lines.collect()
 }
 
+/// A line for each port without a listener, except those of [`closed_listeners`].
+fn left_out_ports(imported: &ImportOutput) -> Vec<String> {
+    let closed: HashSet<_> = imported.closed.iter().map(|listener| &listener.bind).collect();
+    let ports = imported.left_out.iter().filter(|port| !closed.contains(&port.address));
+    ports.map(ToString::to_string).collect()
+}
+
 /// Prints the result in any case. It fails if `check` would, or if a listener is commented out.
 pub(super) fn import(args: &ImportArgs) -> Result<(), CliError> {
     let folder = args.lists.as_deref().unwrap_or_else(|| Path::new(""));
@@ -129,12 +137,16 @@ pub(super) fn import(args: &ImportArgs) -> Result<(), CliError> {
     }
     print_line(imported.text.trim_end())?;
     let mut problems = closed_listeners(&imported);
+    problems.extend(left_out_ports(&imported));
     match checked {
-        Ok(_) if !problems.is_empty() => {
+        Ok(_) if !imported.closed.is_empty() => {
             problems.push("the result is printed all the same; resolve the TODOs of these listeners, then remove their # signs".to_owned());
             Err(CliError::Refused(problems))
         }
         Ok(loaded) => {
+            for port in &problems {
+                eprint_line(port);
+            }
             for warning in &loaded.warnings {
                 eprint_line(&format!("warning: {warning}"));
             }

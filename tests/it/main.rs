@@ -30,6 +30,7 @@ mod import;
 mod import_advice;
 mod init;
 mod init_from;
+mod init_hosts;
 mod keep_alive;
 mod legacy_pool;
 mod limits;

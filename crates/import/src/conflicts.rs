@@ -56,7 +56,8 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
     let mut sockets: HashMap<String, usize> = HashMap::new();
     let mut ports: HashMap<String, HashSet<Option<u16>>> = HashMap::new();
     let binds = config.listeners().map(|listener| &listener.bind);
-    for bind in binds.chain(&config.unconverted_binds) {
+    let unconverted = config.unconverted.iter().filter(|port| port.is_tcp);
+    for bind in binds.chain(unconverted.map(|port| &port.address)) {
         for key in HashSet::from([bind.clone(), wildcard(bind)]) {
             *sockets.entry(key).or_default() += 1;
         }

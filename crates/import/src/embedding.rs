@@ -8,7 +8,7 @@ use crate::note::NoteLevel;
 use crate::protocol::has_dashboard_port;
 use crate::sources::{FileAccess, ImportError, join};
 use crate::value::{TomlTable, TomlValue};
-use crate::{ImportOutput, writer};
+use crate::{ImportOutput, LeftOutPort, ports, writer};
 use std::collections::{BTreeSet, HashSet};
 
 /// The keys of listeners and pools whose values are paths, also in the tables within them.
@@ -92,6 +92,11 @@ impl<'f> ImportedTables<'f> {
             is_open: !listener.notes.closes(),
         };
         self.0.listeners().map(describe).collect()
+    }
+
+    /// The ports of the source that have no listener, or one that is commented out.
+    pub fn left_out_ports(&self) -> Vec<LeftOutPort> {
+        ports::left_out(&self.0)
     }
 
     /// The names of the pools that are not commented out.

@@ -5,6 +5,7 @@
 use crate::format::{self, SourceFormat};
 use crate::model::{DraftConfig, DraftListener, DraftPool};
 use crate::note::SourcePos;
+use crate::ports::UnconvertedPort;
 use crate::protocol;
 use crate::sources::ImportError;
 use crate::yaml::{self, YamlContent, YamlNode};
@@ -179,13 +180,18 @@ impl Search<'_, '_> {
     fn service(&mut self, key: &YamlNode, value: &YamlNode, is_udp: bool) {
         let pos = self.pos(key);
         match (key.text().parse::<u16>(), Service::read(value.text().trim())) {
-            _ if is_udp => self.config.explain(pos, key.text(), "UDP is not supported"),
+            _ if is_udp => {
+                let why = "UDP is not supported";
+                self.config.explain(pos, key.text(), why);
+                self.config.unconverted.push(UnconvertedPort::unsupported(pos, key.text(), why));
+            }
             (Ok(port), Some(service)) => add_service(self.config, pos, port, &service),
             _ => {
                 let text = format!(
                     "not converted: the entry in line {} is not PORT: NAMESPACE/SERVICE:PORT",
                     pos.line
                 );
+                self.config.unconverted.push(UnconvertedPort::unsupported(pos, key.text(), &text));
                 self.config.notes.todo(pos, key.text(), text);
             }
         }

@@ -25,6 +25,7 @@ mod ledger;
 mod model;
 mod nginx;
 mod note;
+mod ports;
 mod protocol;
 mod ranges;
 mod resolver;
@@ -37,6 +38,7 @@ mod writer;
 mod yaml;
 
 pub use embedding::{EmbeddedText, EmqxPool, ImportedListener, ImportedTables};
+pub use ports::LeftOutPort;
 pub use sources::{FileAccess, ImportError, SyntaxError};
 
 use format::SourceFormat;
@@ -54,6 +56,8 @@ pub struct ImportOutput {
     /// The listeners that are commented out. One that may be for a web application counts only if
     /// no other is left.
     pub closed: Vec<ClosedListener>,
+    /// The ports of the source that have no listener, or one that is commented out.
+    pub left_out: Vec<LeftOutPort>,
 }
 
 /// A listener that is commented out, because something that decides which clients it serves has no

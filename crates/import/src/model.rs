@@ -5,6 +5,7 @@ use crate::access::ConvertedAccess;
 use crate::differences::{NO_STICK_TABLE, OTHER_HASH, WAITS_FOR_BROKER};
 use crate::ledger::Statement;
 use crate::note::{LeftOutLines, Note, NoteLevel, Notes, SourcePos};
+use crate::ports::UnconvertedPort;
 use crate::resolver::{self, DraftResolver};
 use crate::sources::{FileAccess, InputFiles};
 use crate::value::{TomlTable, TomlValue};
@@ -34,8 +35,7 @@ pub(crate) struct DraftConfig<'f> {
     pub(crate) last_access: Option<ConvertedAccess>,
     pub(crate) left_out: LeftOutLines,
     pub(crate) resolvers: Vec<DraftResolver>,
-    /// Addresses that the source listens on, and that did not become a listener.
-    pub(crate) unconverted_binds: Vec<String>,
+    pub(crate) unconverted: Vec<UnconvertedPort>,
     listener_names: TakenNames,
     pool_names: TakenNames,
     /// Indices in `pools` by name.
@@ -295,7 +295,7 @@ impl<'f> DraftConfig<'f> {
             pool_names: TakenNames::new(),
             by_name: HashMap::new(),
             by_bind: HashMap::new(),
-            unconverted_binds: Vec::new(),
+            unconverted: Vec::new(),
             by_source: HashMap::new(),
         }
     }

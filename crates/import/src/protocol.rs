@@ -16,6 +16,12 @@ pub(crate) const SHARED_PORT: &str = "has other web traffic, too: the former pro
 
 const PORTS_DISAGREE: &str = "this port and the brokers' port suggest different protocols, so protocol is \"tcp\". If TLS ends at the brokers, replace it with tls = \"passthrough\"";
 
+/// How the output names a port of a web site.
+pub(crate) const NO_SIGN_OF_MQTT: &str = "HTTP without a sign of MQTT";
+
+/// The registered ports of MQTT, without and with TLS.
+pub(crate) const MQTT_PORTS: [u16; 2] = [1883, 8883];
+
 /// WebSocket ports of EMQX, Mosquitto, `RabbitMQ` and `HiveMQ`. Web applications use them, too.
 const WEBSOCKET_PORTS: [u16; 5] = [8083, 8084, 9001, 15_675, 8000];
 
@@ -37,15 +43,18 @@ pub(crate) fn has_dashboard_port(pool: &DraftPool) -> bool {
     pool.ports().iter().any(|port| DASHBOARD_PORTS.contains(port))
 }
 
+/// Whether the name of a section or an upstream suggests MQTT or a WebSocket.
+pub(crate) fn has_mqtt_name(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let has_word = |list| name.split(['-', '_', '.']).any(|word| is_listed(list, word));
+    has_word("mqtt* ws wss websocket* broker* emqx* mosquitto* vernemq* hivemq* nanomq*")
+        && !has_word("api dashboard http ui")
+}
+
 /// Whether HTTP requests to this pool carry MQTT. That takes a path with `mqtt`, or a WebSocket
 /// port and a second sign.
 pub(crate) fn is_mqtt_over_websocket(pool: &DraftPool, path: &str, upgrades: bool) -> bool {
-    let name = pool.name.to_ascii_lowercase();
-    let has_word = |list| name.split(['-', '_', '.']).any(|word| is_listed(list, word));
-    let is_named =
-        has_word("mqtt* ws wss websocket* broker* emqx* mosquitto* vernemq* hivemq* nanomq*")
-            && !has_word("api dashboard http ui");
-    let is_likely = is_named || (upgrades && !pool.ports().contains(&8000));
+    let is_likely = has_mqtt_name(&pool.name) || (upgrades && !pool.ports().contains(&8000));
     path.to_ascii_lowercase().contains("mqtt") || (has_websocket_port(pool) && is_likely)
 }
 

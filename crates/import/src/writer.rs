@@ -5,7 +5,7 @@ use crate::model::{
 };
 use crate::note::{LeftOutLines, Note, NoteLevel, Notes, SourcePos};
 use crate::value::{TomlKey, TomlTable, TomlValue};
-use crate::{ClosedListener, EmbeddedText, ImportOutput};
+use crate::{ClosedListener, EmbeddedText, ImportOutput, ports};
 use std::fmt::Write as _;
 
 /// Longest line of a comment, as in the reference file.
@@ -53,6 +53,7 @@ pub(crate) fn write(config: &DraftConfig<'_>) -> ImportOutput {
         lists: config.lists.clone(),
         todos: writer.todos,
         closed: writer.closed,
+        left_out: ports::left_out(config),
     }
 }
 

@@ -14,7 +14,7 @@ use anyhow::Context as _;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use tidegate_import::{AddressList, EmqxPool, ImportedListener, ImportedTables};
+use tidegate_import::{AddressList, EmqxPool, ImportedListener, ImportedTables, LeftOutPort};
 
 /// An import that is ready to be written for each instance.
 pub(super) struct ImportedSource {
@@ -39,6 +39,7 @@ pub(super) struct ImportSummary {
     pub(super) todos: usize,
     /// The name and `bind` of each listener of the first instance that is not commented out.
     pub(super) listeners: Vec<(String, String)>,
+    pub(super) left_out: Vec<LeftOutPort>,
     pub(super) pools: Vec<String>,
     /// `None`: without `--emqx`.
     pub(super) emqx_pools: Option<Vec<EmqxPool>>,
@@ -89,6 +90,8 @@ impl ImportedSource {
     pub(super) fn add_files(mut self, plan: &TierPlan, files: &mut Vec<NewFile>) -> ImportSummary {
         let has_secret = self.tables.has_secret();
         let new_file = if has_secret { NewFile::secret } else { NewFile::public };
+        // With the addresses of the source, which the loop replaces.
+        let left_out = self.tables.left_out_ports();
         let mut todos = 0;
         for instance in &plan.instances {
             self.tables.set_binds(self.listeners.iter().map(|listener| listener.bind(instance)));
@@ -111,6 +114,7 @@ impl ImportedSource {
             listeners: open
                 .map(|one| (one.imported.name.clone(), one.bind(&plan.instances[0])))
                 .collect(),
+            left_out,
             pools: self.tables.pool_names(),
             emqx_pools: self.emqx_pools,
             lists,

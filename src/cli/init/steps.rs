@@ -112,7 +112,11 @@ fn import_report(imported: &ImportSummary) -> String {
     let pools = counted(imported.pools.len() as u64, "pool");
     let todos = counted(imported.todos as u64, "TODO");
     let task = if imported.todos > 0 { " Search each file for TODO before you start." } else { "" };
-    let mut out = format!("Imported {listeners} and {pools}, with {todos}.{task}\n{LIMITS}");
+    let mut out = format!("Imported {listeners} and {pools}, with {todos}.{task}\n");
+    for port in &imported.left_out {
+        writeln!(out, "{port}").ok();
+    }
+    out.push_str(LIMITS);
     let Some(emqx_pools) = &imported.emqx_pools else { return out };
     for name in &imported.pools {
         let check = match emqx_pools.iter().find(|pool| pool.name == *name) {

@@ -4,6 +4,7 @@ use super::parameters::Parameters;
 use crate::ledger::{Difference, Line, Statement, WordLedger};
 use crate::model::{DraftListener, ListenError, each_port};
 use crate::note::{NoteLevel, Notes};
+use crate::ports::UnconvertedPort;
 
 const DIFFERENCES: [Difference; 4] = [
     (
@@ -28,13 +29,20 @@ pub(super) const USER_TIMEOUT: Difference = (
 );
 
 /// The addresses that tidegate can listen on. The others are reported.
-pub(super) fn addresses(line: &Statement, notes: &mut Notes) -> Vec<String> {
+pub(super) fn addresses(
+    line: &Statement,
+    notes: &mut Notes,
+    unconverted: &mut Vec<UnconvertedPort>,
+) -> Vec<String> {
     let is_v6_only = line.words.iter().any(|word| word == "v6only");
     let mut addresses = Vec::new();
     for text in line.word(1).split(',') {
         match address(text, is_v6_only) {
             Ok(found) => addresses.extend(found),
-            Err(why) => notes.todo(line.pos, text, why.to_string()),
+            Err(why) => {
+                notes.todo(line.pos, text, why.to_string());
+                unconverted.push(UnconvertedPort::unsupported(line.pos, text, &why.to_string()));
+            }
         }
     }
     addresses

@@ -6,10 +6,11 @@ use super::parameters::Parameters;
 use super::requests::{RequestRules, Stage};
 use super::section::Proxy;
 use super::web::{self, DashboardRoute, WebSocketRoute};
-use super::{ImportContext, backend, bind, keywords, tls};
+use super::{ImportContext, backend, bind, keywords, tls, unconverted};
 use crate::ledger::{Statement, WordLedger, is_listed};
 use crate::model::{DraftConfig, DraftListener, DraftProtocol, port_of};
 use crate::note::{LeftOutLines, NoteLevel, Notes};
+use crate::ports::UnconvertedPort;
 use crate::protocol::{self, NO_IDLE_TIMEOUT};
 use crate::sources::ImportError;
 use crate::websocket::{self, ACCESS_HEADERS, CHANGED_ACCESS_HEADER};
@@ -35,7 +36,7 @@ pub(super) fn listeners<'a>(
     let mut notes = Notes::default();
     let mut binds = Vec::new();
     for line in proxy.lines.iter().copied().filter(|line| line.keyword() == "bind") {
-        let addresses = bind::addresses(line, &mut notes);
+        let addresses = bind::addresses(line, &mut notes, &mut config.unconverted);
         config.sources.count_ports(line.pos.file, addresses.len(), proxy.lines.len())?;
         binds.push((line, addresses));
     }
@@ -46,11 +47,17 @@ pub(super) fn listeners<'a>(
         _ => None,
     };
     if dashboard.is_some_and(|route| route != DashboardRoute::Plain) || all().next().is_none() {
-        config.unconverted_binds.extend(all().cloned());
-        if dashboard == Some(DashboardRoute::WithRules) {
+        let why = if dashboard == Some(DashboardRoute::WithRules) {
             notes.todo(proxy.header.pos, &proxy.origin(), dashboard::HAS_RULES);
+            dashboard::LEFT_OUT.to_owned()
         } else {
-            report_unconverted(proxy, context, &mut notes);
+            let ports: Vec<_> = all().filter_map(|address| port_of(address)).collect();
+            unconverted::report(proxy, &ports, context, &mut notes)
+        };
+        for (bind, addresses) in &binds {
+            let ports =
+                addresses.iter().map(|address| UnconvertedPort::tcp(bind.pos, address, &why));
+            config.unconverted.extend(ports);
         }
         proxy.header.settle();
         config.add_comments(notes);
@@ -71,7 +78,8 @@ pub(super) fn listeners<'a>(
             };
             let Some(mut listener) = port.listener(has_ports, all().nth(1).is_some(), config)
             else {
-                config.unconverted_binds.push(address.clone());
+                let why = "HTTP that does not reach the brokers";
+                config.unconverted.push(UnconvertedPort::tcp(bind.pos, address, why));
                 unserved.push((bind.pos, address));
                 continue;
             };
@@ -93,34 +101,6 @@ pub(super) fn listeners<'a>(
     Ok(())
 }
 
-fn report_unconverted(proxy: &Proxy<'_>, context: &ImportContext<'_>, notes: &mut Notes) {
-    let (pos, origin) = (proxy.header.pos, proxy.origin());
-    let default = proxy.default_backend().and_then(|name| context.backends.get(name));
-    let pool = default
-        .map(|default| backend::pool(default, context, Some(0), &mut LeftOutLines::default()));
-    if !proxy.is_http() {
-        notes.todo(pos, &origin, "has no address that tidegate can listen on: not converted");
-    } else if let Some(pool) = pool.filter(protocol::has_websocket_port) {
-        let port = pool.ports().first().copied().unwrap_or_default();
-        let text = format!(
-            "HTTP to port {port} without another sign of MQTT, such as a path with mqtt: not converted; if it is MQTT, write a listener with protocol = \"mqtt-ws\""
-        );
-        notes.todo(pos, &origin, text);
-    } else if proxy.last("stats").is_some() {
-        notes.explain(
-            pos,
-            &origin,
-            "statistics are at admin.bind, for browsers and for Prometheus (docs/monitoring.md)",
-        );
-    } else {
-        notes.explain(
-            pos,
-            &origin,
-            "HTTP without MQTT over WebSocket, as far as its ports, paths and names show: not converted; leave it to HAProxy, or write a listener with protocol = \"mqtt-ws\" if it is MQTT",
-        );
-    }
-}
-
 /// A backend with `mode http` refuses MQTT and TLS, even behind a frontend with `mode tcp`.
 fn report_http_backends<'a>(
     backends: impl Iterator<Item = &'a Proxy<'a>>,
@@ -130,8 +110,9 @@ fn report_http_backends<'a>(
         return;
     }
     for backend in backends.filter(|backend| backend.is_http()) {
-        let text = "has mode http, so HAProxy refuses clients of MQTT; tidegate would serve them";
-        listener.notes.add(backend.header.pos, backend.name(), text.to_owned(), NoteLevel::Closes);
+        let mode = unconverted::http_mode(backend);
+        let text = format!("{mode}, so HAProxy refuses clients of MQTT; tidegate would serve them");
+        listener.notes.add(backend.header.pos, backend.name(), text, NoteLevel::Closes);
     }
 }
 

@@ -18,6 +18,7 @@ mod requests;
 mod section;
 mod store;
 mod tls;
+mod unconverted;
 mod web;
 mod words;
 

@@ -69,7 +69,7 @@ pub(super) fn server<'t>(
 ) -> Result<(), ImportError> {
     let mut notes = Notes::default();
     let default = Statement::new(server.pos, vec!["listen".to_owned(), "80".to_owned()]);
-    let sockets = listen::sockets(server, Some(&default), &mut notes, &mut config.sources)?;
+    let sockets = listen::sockets(server, Some(&default), &mut notes, config)?;
     let locations: Vec<_> =
         server.block.iter().filter(|directive| directive.keyword() == "location").collect();
     let found = likeliest_websocket(server, &locations, definitions);
@@ -93,18 +93,21 @@ pub(super) fn server<'t>(
             ledger.finish(&mut config.left_out)
         });
     } else {
-        config.unconverted_binds.extend(sockets.into_iter().map(|(_, address)| address));
-        if has_dashboard && !could_be_mqtt(server) {
+        let why = if has_dashboard && !could_be_mqtt(server) {
             notes.todo(server.pos, "server", dashboard::HAS_RULES);
+            dashboard::LEFT_OUT
         } else if could_be_mqtt(server) {
             notes.todo(server.pos, "server", "not converted, but it has an include that was not read, or `mqtt` in a form that is not supported");
+            "HTTP that may be MQTT over WebSocket"
         } else {
             notes.explain(
                 server.pos,
                 "server",
                 "HTTP without MQTT over WebSocket: not converted; leave it to NGINX",
             );
-        }
+            protocol::NO_SIGN_OF_MQTT
+        };
+        listen::leave_out(&sockets, why, config);
     }
     // The comments above cover its other locations, and the directives that the converted one
     // overrides.

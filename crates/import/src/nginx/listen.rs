@@ -9,9 +9,10 @@ use crate::model::{
     DraftConfig, DraftListener, DraftProtocol, GUESS_PREFIX, ListenError, each_port,
 };
 use crate::note::{NoteLevel, Notes};
+use crate::ports::UnconvertedPort;
 use crate::protocol;
 use crate::ranges::IpRangeSet;
-use crate::sources::{ImportError, InputFiles};
+use crate::sources::ImportError;
 use crate::time;
 use std::collections::HashSet;
 use tidegate_wire::network::Network;
@@ -26,7 +27,7 @@ pub(super) fn sockets<'t>(
     server: &'t Statement,
     default: Option<&'t Statement>,
     notes: &mut Notes,
-    sources: &mut InputFiles<'_>,
+    config: &mut DraftConfig<'_>,
 ) -> Result<Vec<(&'t Statement, String)>, ImportError> {
     let mut directives: Vec<_> =
         server.block.iter().filter(|directive| directive.keyword() == "listen").collect();
@@ -37,13 +38,23 @@ pub(super) fn sockets<'t>(
     for directive in directives {
         match addresses(directive, default.map(|_| 80)) {
             Ok(found) => {
-                sources.count_ports(directive.pos.file, found.len(), server.block.len())?;
+                config.sources.count_ports(directive.pos.file, found.len(), server.block.len())?;
                 sockets.extend(found.into_iter().map(|address| (directive, address)));
             }
-            Err(why) => notes.todo(directive.pos, "listen", why.to_string()),
+            Err(why) => {
+                let (pos, why) = (directive.pos, why.to_string());
+                config.unconverted.push(UnconvertedPort::unsupported(pos, directive.word(1), &why));
+                notes.todo(pos, "listen", why);
+            }
         }
     }
     Ok(sockets)
+}
+
+/// Records the sockets of a server that is not converted.
+pub(super) fn leave_out(sockets: &[(&Statement, String)], why: &str, config: &mut DraftConfig<'_>) {
+    let ports = sockets.iter().map(|(line, address)| UnconvertedPort::tcp(line.pos, address, why));
+    config.unconverted.extend(ports);
 }
 
 /// Adds a listener for each socket. `convert` fills it in, and returns the comments of its ledger.

@@ -65,6 +65,13 @@ fn top_level(
             report_unsettled(&directive.block, &mut config.notes);
             directive.settle();
         }
+        ("mail", _) => {
+            for server in directive.block.iter().filter(|line| line.keyword() == "server") {
+                // The whole block gets a TODO, because nothing settles it.
+                let sockets = listen::sockets(server, None, &mut Notes::default(), config)?;
+                listen::leave_out(&sockets, "mail", config);
+            }
+        }
         ("worker_processes", Ok(workers @ 1..)) => {
             config.global.set("instance.workers", workers.min(1024));
             directive.settle();

@@ -18,11 +18,11 @@ pub(super) fn server<'t>(
     config: &mut DraftConfig<'_>,
 ) -> Result<(), ImportError> {
     let mut notes = Notes::default();
-    let sockets = listen::sockets(server, None, &mut notes, &mut config.sources)?;
+    let sockets = listen::sockets(server, None, &mut notes, config)?;
     let has_target =
         server.block.iter().any(|directive| is_listed("proxy_pass include", directive.keyword()));
     if sockets.is_empty() || !has_target {
-        config.unconverted_binds.extend(sockets.into_iter().map(|(_, address)| address));
+        listen::leave_out(&sockets, "a server without proxy_pass", config);
         if !has_target {
             notes.explain(server.pos, "server", "has no proxy_pass: not converted");
         } else if notes.is_empty() {

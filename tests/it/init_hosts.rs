@@ -1,0 +1,84 @@
+//! What `tidegate init --from` reports about a move to other hosts: the ports that it leaves out,
+//! what belongs to the old host, and what the tier cannot do yet.
+
+use crate::init::{init, outcome};
+use crate::running::BINARY;
+use crate::support::certs::Folder;
+use std::fs;
+use std::process::Command;
+
+const TIER: &str = "--tier 10.0.0.5,10.0.0.6";
+const MQTT: &str = "listen mqtt\n bind *:1883\n server a 10.0.0.11:1883 check\n";
+
+/// The result of a command that has succeeded.
+struct Written {
+    output: String,
+    /// The file of the first instance, with each comment on one line.
+    text: String,
+}
+
+impl Written {
+    fn of(source: &str, options: &str) -> Self {
+        let folder = Folder::new();
+        folder.write("source", source);
+        let (code, output, errors) = init(&folder, "tier", &format!("--from source {options}"));
+        assert_eq!(code, Some(0), "{source}\n{errors}");
+        let text = fs::read_to_string(folder.path().join("tier/lb-1.toml")).unwrap();
+        Self { output, text: text.replace("\n#   ", " ") }
+    }
+
+    fn todos(&self) -> Vec<&str> {
+        self.text.lines().filter(|line| line.starts_with("# TODO ")).collect()
+    }
+
+    fn lines(&self, start: &str) -> Vec<&str> {
+        self.output.lines().filter(|line| line.starts_with(start)).collect()
+    }
+}
+
+#[test]
+fn each_port_without_a_listener_is_named_and_has_a_todo_if_it_may_be_for_mqtt() {
+    let haproxy = |name: &str, lines: &str| {
+        format!(
+            "{MQTT}frontend {name}\n mode http\n bind *:4711\n {lines}\nbackend b\n mode http\n server a 10.0.0.11:8080\n"
+        )
+    };
+    let nginx = |more: &str| {
+        format!("stream {{ server {{ listen 1883; proxy_pass 10.0.0.11:1883; }} }}\n{more}")
+    };
+    let websocket = "proxy_set_header Upgrade $http_upgrade; proxy_pass http://10.0.0.11:8080;";
+    for (source, todos) in [
+        (haproxy("site", "default_backend b"), 0),
+        (haproxy("site", "stats enable"), 0),
+        (haproxy("mqtt_ws", "default_backend b"), 1),
+        (haproxy("site", "use_backend b if { hdr(Upgrade) -i websocket }"), 1),
+        (format!("{MQTT} bind quic4@:4711\n"), 1),
+        (nginx("http { server { listen 4711; root /srv; } }"), 0),
+        (nginx(&format!("http {{ server {{ listen 4711; location / {{ {websocket} }} }} }}")), 1),
+        (nginx("mail { server { listen 4711; } }"), 1),
+    ] {
+        let written = Written::of(&source, TIER);
+        let named = written.lines("Left out: ");
+        assert!(matches!(named[..], [line] if line.contains(":4711 (source:")), "{named:?}");
+        assert_eq!(written.todos().len(), todos, "{}", written.text);
+
+        let folder = Folder::new();
+        folder.write("source", &source);
+        let mut import = Command::new(BINARY);
+        let (code, _, errors) =
+            outcome(import.current_dir(folder.path()).args(["import", "source"]));
+        assert_eq!((code, errors.lines().next()), (Some(0), Some(named[0])));
+    }
+}
+
+#[test]
+fn a_port_for_mqtt_that_inherits_mode_http_is_told_so() {
+    let apart = "frontend f\n mode tcp\n bind *:1883\n default_backend b\nbackend b\n server a 10.0.0.11:1883\n";
+    for sections in [MQTT, apart] {
+        let folder = Folder::new();
+        folder.write("source", &format!("defaults\n mode http\n{sections}"));
+        let (code, _, errors) = init(&folder, "tier", &format!("--from source {TIER}"));
+        assert_eq!(code, Some(64));
+        assert!(errors.contains("inherits mode http from defaults"), "{errors}");
+    }
+}
