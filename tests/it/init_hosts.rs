@@ -82,3 +82,26 @@ fn a_port_for_mqtt_that_inherits_mode_http_is_told_so() {
         assert!(errors.contains("inherits mode http from defaults"), "{errors}");
     }
 }
+
+#[test]
+fn what_is_on_loopback_gets_a_todo_unless_the_tier_is_there_too() {
+    let broker = |host: &str| MQTT.replace("10.0.0.11:1883", &format!("{host}:1884"));
+    let discovered = MQTT.replace("10.0.0.11:1883", "broker.example:1883 resolvers r");
+    for (source, named) in [
+        (broker("127.0.0.1"), "127.0.0.1:1884"),
+        (broker("LocalHost"), "LocalHost:1884"),
+        (broker("[::1]"), "[::1]:1884"),
+        (
+            "stream { server { listen 1883; proxy_pass localhost:1884; } }".to_owned(),
+            "127.0.0.1:1884",
+        ),
+        (format!("resolvers r\n nameserver n 127.0.0.11:53\n{discovered}"), "127.0.0.11:53"),
+        (format!("{MQTT} bind 127.0.0.1:1885\n"), "127.0.0.1:1885"),
+    ] {
+        let moved = Written::of(&source, TIER);
+        assert!(matches!(moved.todos()[..], [todo] if todo.contains(named)), "{}", moved.text);
+        assert!(moved.output.contains("with 1 TODO."), "{}", moved.output);
+        let beside = Written::of(&source, "--tier 127.0.0.2 --port-offset 10000");
+        assert!(beside.todos().is_empty(), "{}", beside.text);
+    }
+}

@@ -8,7 +8,7 @@ use crate::note::NoteLevel;
 use crate::protocol::has_dashboard_port;
 use crate::sources::{FileAccess, ImportError, join};
 use crate::value::{TomlTable, TomlValue};
-use crate::{ImportOutput, LeftOutPort, ports, writer};
+use crate::{ImportOutput, LeftOutPort, old_host, ports, writer};
 use std::collections::{BTreeSet, HashSet};
 
 /// The keys of listeners and pools whose values are paths, also in the tables within them.
@@ -152,6 +152,12 @@ impl<'f> ImportedTables<'f> {
                 pool.settings.remove("source_addresses");
             }
         }
+    }
+
+    /// Adds a TODO for each broker and name server that other hosts may not reach: those on
+    /// loopback, and names in /etc/hosts.
+    pub fn report_old_host(&mut self) {
+        old_host::report(&mut self.0);
     }
 
     /// Lets the relative paths of the source's files begin at `directory`. Returns the files that

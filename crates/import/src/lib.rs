@@ -25,6 +25,7 @@ mod ledger;
 mod model;
 mod nginx;
 mod note;
+mod old_host;
 mod ports;
 mod protocol;
 mod ranges;

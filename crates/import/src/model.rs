@@ -11,6 +11,7 @@ use crate::sources::{FileAccess, InputFiles};
 use crate::value::{TomlTable, TomlValue};
 use crate::{conflicts, dashboard, unread};
 use std::collections::{HashMap, HashSet};
+use std::net::{IpAddr, Ipv4Addr};
 
 /// Maximum number of ports in a range such as `1883-1890`.
 const PORTS_MAX: u16 = 64;
@@ -35,6 +36,8 @@ pub(crate) struct DraftConfig<'f> {
     pub(crate) last_access: Option<ConvertedAccess>,
     pub(crate) left_out: LeftOutLines,
     pub(crate) resolvers: Vec<DraftResolver>,
+    /// The resolver that became `dns.servers`.
+    pub(crate) resolver_in_use: Option<DraftResolver>,
     pub(crate) unconverted: Vec<UnconvertedPort>,
     listener_names: TakenNames,
     pool_names: TakenNames,
@@ -188,6 +191,20 @@ pub(crate) fn port_of(address: &str) -> Option<u16> {
     address.rsplit_once(':')?.1.parse().ok()
 }
 
+/// The host of an address or URL, in one spelling: an IP address without brackets, or a name in
+/// lower case without a dot at its end.
+pub(crate) fn host_of(text: &str) -> String {
+    let address = text.rsplit('/').next().unwrap_or_default();
+    let has_port = !address.ends_with(']') && address.parse::<IpAddr>().is_err();
+    let host = address.rsplit_once(':').filter(|_| has_port).map_or(address, |(host, _)| host);
+    let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+    match host.parse::<IpAddr>() {
+        Ok(ip) => ip.to_canonical().to_string(),
+        Err(_) if host == "localhost" => Ipv4Addr::LOCALHOST.to_string(),
+        Err(_) => host,
+    }
+}
+
 /// Why tidegate cannot listen on an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ListenError {
@@ -291,6 +308,7 @@ impl<'f> DraftConfig<'f> {
             last_access: None,
             left_out: LeftOutLines::default(),
             resolvers: Vec::new(),
+            resolver_in_use: None,
             listener_names: TakenNames::new(),
             pool_names: TakenNames::new(),
             by_name: HashMap::new(),

@@ -5,8 +5,9 @@
 //! tidegate has one setting for all, and does not read /etc/hosts with it. So the setting is only
 //! written if no broker needs the system.
 
-use crate::model::{DraftConfig, DraftPool};
+use crate::model::{DraftConfig, DraftPool, host_of};
 use crate::note::SourcePos;
+use crate::sources::FileAccess;
 use crate::time;
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -48,11 +49,9 @@ pub(crate) fn apply(config: &mut DraftConfig<'_>) {
     };
     // HAProxy starts with the address that the system has for a name, even if it has name servers
     // for it.
-    let hosts = config.sources.files().read("/etc/hosts").unwrap_or_default().to_ascii_lowercase();
-    let lines = hosts.lines().filter_map(|line| line.split('#').next());
-    let listed: HashSet<_> = lines.flat_map(|line| line.split_whitespace().skip(1)).collect();
+    let listed = names_in_hosts_file(config.sources.files());
     let of_system =
-        names.iter().find(|(name, uses_resolver)| !uses_resolver || listed.contains(&**name));
+        names.iter().find(|(name, uses_resolver)| !uses_resolver || listed.contains(name));
     let why = match of_system {
         Some((name, _)) => format!(
             "{name} is looked up by the system, and dns.servers would turn off /etc/hosts and the search list"
@@ -61,12 +60,22 @@ pub(crate) fn apply(config: &mut DraftConfig<'_>) {
             "there are several sets of name servers, and dns.servers is one for all names"
                 .to_owned()
         }
-        None => return config.global.set("dns.servers", first.servers.clone()),
+        None => {
+            config.resolver_in_use = Some(first.clone());
+            return config.global.set("dns.servers", first.servers.clone());
+        }
     };
     let text = format!("not converted, so all names are looked up as /etc/resolv.conf says: {why}");
     for resolver in &resolvers {
         config.notes.todo(resolver.pos, resolver.keyword, text.as_str());
     }
+}
+
+/// The names in /etc/hosts, in lower case.
+pub(crate) fn names_in_hosts_file(files: &dyn FileAccess) -> HashSet<String> {
+    let hosts = files.read("/etc/hosts").unwrap_or_default().to_ascii_lowercase();
+    let lines = hosts.lines().filter_map(|line| line.split('#').next());
+    lines.flat_map(|line| line.split_whitespace().skip(1)).map(str::to_owned).collect()
 }
 
 /// Looks names up at least as often as the source. Docker's name server gives a TTL of ten minutes,
@@ -87,10 +96,7 @@ fn host_names(pool: &DraftPool) -> impl Iterator<Item = (String, bool)> {
     let fixed = pool.endpoints.iter().map(|endpoint| (&endpoint.address, endpoint.uses_resolver));
     let discovered = pool.names.iter().map(|url| (url, pool.names_use_resolver));
     fixed.chain(discovered).filter_map(|(text, uses_resolver)| {
-        let address = text.rsplit('/').next()?;
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let is_address =
-            host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        (!is_address).then(|| (host.to_ascii_lowercase(), uses_resolver))
+        let host = host_of(text);
+        host.parse::<IpAddr>().is_err().then_some((host, uses_resolver))
     })
 }

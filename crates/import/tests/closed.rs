@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 use std::io;
-use tidegate_import::{FileAccess, ImportOutput, import};
+use tidegate_import::{FileAccess, ImportOutput, ImportedTables, import};
 
 /// Files with their texts. The first one is imported.
 struct Folder<'a>(&'a [(&'a str, &'a str)]);
@@ -546,5 +546,16 @@ fn an_unknown_route_closes_the_listener_unless_it_changes_no_backend() {
             usize::from(is_closed),
             "{routes}"
         );
+    }
+}
+
+#[test]
+fn a_broker_that_only_the_hosts_file_names_belongs_to_the_old_host() {
+    for (name, todos) in [("Listed", 1), ("other", 0)] {
+        let text = format!("listen m\n bind :1883\n server a {name}:1883\n");
+        let folder = Folder(&[("f", &text), ("/etc/hosts", "127.0.1.1 listed # other\n")]);
+        let mut tables = ImportedTables::read(&["f".to_owned()], &folder).unwrap();
+        tables.report_old_host();
+        assert_eq!(tables.output().todos, todos, "{name}");
     }
 }

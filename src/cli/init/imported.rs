@@ -74,6 +74,9 @@ impl ImportedSource {
         if !tier.is_empty() {
             tables.leave_out_source_addresses();
         }
+        if tier.first().is_some_and(|host| !host.is_loopback()) {
+            tables.report_old_host();
+        }
         let directory = std::env::current_dir().context("cannot resolve the working directory")?;
         let directory =
             directory.to_str().context("the name of the working directory is not UTF-8")?;

@@ -13,6 +13,8 @@ use std::net::{IpAddr, SocketAddr};
 pub(super) enum Placement {
     /// The address stays, because each host has it.
     Unchanged,
+    /// The address stays on loopback, where the programs of the former host no longer reach it.
+    Loopback,
     /// Each instance listens on its own address.
     OwnAddress,
     /// Like `OwnAddress`, but for a host name that is the wildcard address, unlike in the source.
@@ -35,6 +37,9 @@ impl Placement {
     pub(super) const fn todo(self) -> Option<&'static str> {
         match self {
             Self::Unchanged | Self::OwnAddress => None,
+            Self::Loopback => Some(
+                "only programs on the old host could connect here, and they do not reach the new hosts. Run them there, or write another address into bind",
+            ),
             Self::AllAddresses => Some(
                 "the source listened only on this address, but with a host name in --tier, an instance listens on all of its addresses. If that opens the listener to another network, write this host's address into bind",
             ),
@@ -81,6 +86,7 @@ pub(super) fn place(binds: &[SocketAddr], tier: &[HostAddress]) -> Vec<Placement
             (true, _) if !ports.insert(bind.port()) => Placement::PortTaken,
             (true, _) if has_name && !ip.is_unspecified() => Placement::AllAddresses,
             (true, _) => Placement::OwnAddress,
+            (false, true) if ip.is_loopback() => Placement::Loopback,
             (false, true) => Placement::Unchanged,
             (false, false) if is_widest => Placement::Undecided,
             (false, false) => Placement::OtherNetwork,
@@ -102,7 +108,7 @@ const fn is_private(ip: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::Placement::{
-        AllAddresses, OtherNetwork, OwnAddress, PortTaken, Unchanged, Undecided,
+        AllAddresses, Loopback, OtherNetwork, OwnAddress, PortTaken, Unchanged, Undecided,
     };
     use super::*;
 
@@ -114,12 +120,12 @@ mod tests {
             ("10.9.0.1:1 10.9.0.1:2", hosts, [OwnAddress, OwnAddress]),
             ("[::]:1 0.0.0.0:1", hosts, [Unchanged, OwnAddress]),
             ("[::]:1 0.0.0.0:1", "fd00::5", [OwnAddress, Unchanged]),
-            ("127.0.0.1:1 0.0.0.0:2", hosts, [Unchanged, OwnAddress]),
+            ("127.0.0.1:1 0.0.0.0:2", hosts, [Loopback, OwnAddress]),
             ("10.9.0.1:1 0.0.0.0:2", hosts, [OtherNetwork, OwnAddress]),
             ("10.9.0.1:1 203.0.113.8:2", hosts, [OtherNetwork, OwnAddress]),
             ("100.64.0.1:1 203.0.113.8:2", "a.test", [OtherNetwork, AllAddresses]),
             ("10.9.0.1:1 10.9.0.1:2", "10.0.0.5 a.test", [AllAddresses, AllAddresses]),
-            ("127.0.0.1:1 0.0.0.0:2", "a.test", [Unchanged, OwnAddress]),
+            ("127.0.0.1:1 0.0.0.0:2", "a.test", [Loopback, OwnAddress]),
             ("10.9.0.1:1 10.8.0.1:2", hosts, [Undecided, Undecided]),
             ("203.0.113.8:1 203.0.113.9:1", "a.test", [Undecided, Undecided]),
             ("10.9.0.1:1 [::]:2", hosts, [Undecided, Unchanged]),
