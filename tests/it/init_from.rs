@@ -235,9 +235,12 @@ fn the_listeners_move_to_the_addresses_and_ports_of_the_tier() {
 fn an_inner_listener_does_not_reach_another_network_unnoticed() {
     let inner = PLAIN.replace("mqtt", "inner").replace('*', "10.9.0.1");
     let both = inner.clone() + &PLAIN.replace("*:1883", "10.8.0.1:1884");
+    let with_site = inner.clone() + "frontend site\n mode http\n bind 10.8.0.1:80\n";
     for (source, tier, expected, todos) in [
         (&both, "10.8.0.5,10.8.0.6", &["10.9.0.1:1883", "10.8.0.1:1884"][..], "2 TODOs"),
-        (&inner, "lb1.example,lb2.example", &["0.0.0.0:1883"], "1 TODO."),
+        (&inner, "lb1.example,lb2.example", &["10.9.0.1:1883"], "1 TODO."),
+        (&inner, "203.0.113.8,203.0.113.9", &["10.9.0.1:1883"], "1 TODO."),
+        (&with_site, "10.8.0.5,10.8.0.6", &["10.9.0.1:1883"], "1 TODO."),
         (&inner, "10.9.0.5,10.9.0.6", &["10.9.0.6:1883"], "0 TODOs"),
     ] {
         let (steps, settings) = init_from(&Folder::new(), source, &format!("--tier {tier}"));

@@ -12,7 +12,7 @@ use super::plan::{PlannedInstance, PortUse, TierPlan};
 use crate::cli::{CliError, import};
 use anyhow::Context as _;
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use tidegate_import::{AddressList, EmqxPool, ImportedListener, ImportedTables, LeftOutPort};
 
@@ -61,7 +61,11 @@ impl ImportedSource {
         let (mut tables, lists) = import::accepted(paths)?;
         // This needs the ports of the source.
         let emqx_pools = is_emqx.then(|| tables.prepare_for_emqx());
-        let listeners = place(tables.listeners(), tier, port_offset)?;
+        let left_out = tables.left_out_ports().into_iter();
+        let others: Vec<_> = left_out
+            .filter_map(|port| Some(port.address.parse::<SocketAddr>().ok()?.ip()))
+            .collect();
+        let listeners = place(tables.listeners(), &others, tier, port_offset)?;
         for PlacedListener { imported, placement, .. } in &listeners {
             match placement.todo() {
                 Some(todo) if placement.is_commented_out() => {
@@ -141,6 +145,7 @@ impl PlacedListener {
 
 fn place(
     listeners: Vec<ImportedListener>,
+    others: &[IpAddr],
     tier: &[HostAddress],
     port_offset: u16,
 ) -> Result<Vec<PlacedListener>, CliError> {
@@ -153,14 +158,16 @@ fn place(
     let open = placed.iter_mut().filter(|listener| listener.imported.is_open);
     let (addresses, placements): (Vec<_>, Vec<_>) =
         open.filter_map(|listener| Some((listener.address?, &mut listener.placement))).unzip();
-    for (placement, decided) in placements.into_iter().zip(placement::place(&addresses, tier)) {
+    for (placement, decided) in
+        placements.into_iter().zip(placement::place(&addresses, others, tier))
+    {
         *placement = decided;
     }
     // A listener that is commented out is placed after the others, so that it displaces none.
     for listener in placed.iter_mut().filter(|listener| !listener.imported.is_open) {
         if let Some(own) = listener.address {
             let binds = [addresses.as_slice(), &[own]].concat();
-            listener.placement = placement::place(&binds, tier)[addresses.len()];
+            listener.placement = placement::place(&binds, others, tier)[addresses.len()];
         }
     }
     Ok(placed)

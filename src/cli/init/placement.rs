@@ -22,6 +22,9 @@ pub(super) enum Placement {
     /// The address stays, because nothing shows whether it is that of the clients. Other hosts
     /// cannot listen there. The listener is not commented out, since a file needs at least one.
     Undecided,
+    /// A private address stays, because an instance would listen on a public one. The listener is
+    /// not commented out either.
+    Private,
     /// The address is in another network than the one that moves.
     OtherNetwork,
     /// Another listener has this port at the instance's own address.
@@ -46,6 +49,9 @@ impl Placement {
             Self::Undecided => Some(
                 "the source has several addresses, and nothing shows which of them --tier replaces. This one belongs to the former host; write this host's address in the same network into bind",
             ),
+            Self::Private => Some(
+                "the source listened only on this private address, and --tier has a public one or a host name, which would open the listener to other networks. Write this host's address in the same network into bind",
+            ),
             Self::OtherNetwork => Some(
                 "the source has several addresses, and --tier names one for each host. Write this host's address in the same network into bind, and remove the # signs",
             ),
@@ -56,8 +62,13 @@ impl Placement {
     }
 }
 
-/// Returns a placement for each of `binds`. Without a tier, the instance is on the source's host.
-pub(super) fn place(binds: &[SocketAddr], tier: &[HostAddress]) -> Vec<Placement> {
+/// Returns a placement for each of `binds`. `others`: the addresses of the source's ports that have
+/// no listener, such as that of a web site. Without a tier, the instance is on the source's host.
+pub(super) fn place(
+    binds: &[SocketAddr],
+    others: &[IpAddr],
+    tier: &[HostAddress],
+) -> Vec<Placement> {
     let mut placements = vec![Placement::Unchanged; binds.len()];
     let Some(first) = tier.first() else { return placements };
     let has_family = |ip: IpAddr| ip.is_ipv6() == first.is_ipv6();
@@ -71,6 +82,16 @@ pub(super) fn place(binds: &[SocketAddr], tier: &[HostAddress]) -> Vec<Placement
     // Beside a private address, the clients may just as well come over the other IP version.
     let has_rival =
         |ip| addresses().any(|other| other != ip && (is_private(ip) || reach(other) == reach(ip)));
+    // The tier may just as well replace the address of another service. A wildcard names no network.
+    let has_other = |ip: IpAddr| {
+        let specific =
+            others.iter().filter(|other| !other.is_loopback() && !other.is_unspecified());
+        let mut rivals = specific.filter(|other| **other != ip && !ip.is_unspecified());
+        rivals.any(|other| reach(*other) == reach(ip) || is_instance(*other))
+    };
+    let is_tier_private = tier
+        .iter()
+        .all(|host| matches!(host, HostAddress::Ip(ip) if ip.is_loopback() || is_private(*ip)));
     let mut order: Vec<_> = binds.iter().zip(&mut placements).collect();
     order.sort_by_key(|(bind, _)| !has_family(bind.ip()));
     let mut ports = HashSet::new();
@@ -81,8 +102,9 @@ pub(super) fn place(binds: &[SocketAddr], tier: &[HostAddress]) -> Vec<Placement
         // Instances on loopback share a host, and no other host reaches them.
         let moves = first.is_loopback()
             || (!is_on_each_host && is_instance(ip))
-            || (is_widest && !has_rival(ip));
+            || (is_widest && !has_rival(ip) && !has_other(ip));
         *placement = match (moves, is_on_each_host) {
+            (true, _) if is_private(ip) && !is_tier_private => Placement::Private,
             (true, _) if !ports.insert(bind.port()) => Placement::PortTaken,
             (true, _) if has_name && !ip.is_unspecified() => Placement::AllAddresses,
             (true, _) => Placement::OwnAddress,
@@ -108,7 +130,7 @@ const fn is_private(ip: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::Placement::{
-        AllAddresses, Loopback, OtherNetwork, OwnAddress, PortTaken, Unchanged, Undecided,
+        AllAddresses, Loopback, OtherNetwork, OwnAddress, PortTaken, Private, Unchanged, Undecided,
     };
     use super::*;
 
@@ -124,7 +146,10 @@ mod tests {
             ("10.9.0.1:1 0.0.0.0:2", hosts, [OtherNetwork, OwnAddress]),
             ("10.9.0.1:1 203.0.113.8:2", hosts, [OtherNetwork, OwnAddress]),
             ("100.64.0.1:1 203.0.113.8:2", "a.test", [OtherNetwork, AllAddresses]),
-            ("10.9.0.1:1 10.9.0.1:2", "10.0.0.5 a.test", [AllAddresses, AllAddresses]),
+            ("10.9.0.1:1 10.9.0.1:2", "10.0.0.5 a.test", [Private, Private]),
+            ("10.9.0.1:1 10.9.0.1:2", "10.9.0.1 203.0.113.9", [Private, Private]),
+            ("[fd00::1]:1 [fd00::1]:2", "2001:db8::5", [Private, Private]),
+            ("203.0.113.8:1 203.0.113.8:2", hosts, [OwnAddress, OwnAddress]),
             ("127.0.0.1:1 0.0.0.0:2", "a.test", [Loopback, OwnAddress]),
             ("10.9.0.1:1 10.8.0.1:2", hosts, [Undecided, Undecided]),
             ("203.0.113.8:1 203.0.113.9:1", "a.test", [Undecided, Undecided]),
@@ -139,7 +164,29 @@ mod tests {
         ] {
             let parsed: Vec<_> = binds.split(' ').map(|bind| bind.parse().unwrap()).collect();
             let hosts: Vec<_> = tier.split_whitespace().map(|host| host.parse().unwrap()).collect();
-            assert_eq!(place(&parsed, &hosts), expected, "{binds} for {tier}");
+            assert_eq!(place(&parsed, &[], &hosts), expected, "{binds} for {tier}");
+        }
+    }
+
+    #[test]
+    fn a_listener_does_not_move_to_the_network_of_a_port_that_is_left_out() {
+        for (bind, other, tier, expected) in [
+            ("10.9.0.1:1", "10.8.0.1", "10.8.0.5", Undecided),
+            ("10.9.0.1:1", "10.8.0.1", "10.9.0.1", OwnAddress),
+            ("10.9.0.1:1", "203.0.113.8", "203.0.113.8", Undecided),
+            ("10.9.0.1:1", "203.0.113.8", "203.0.113.9", Private),
+            ("10.9.0.1:1", "203.0.113.8", "10.9.0.5", OwnAddress),
+            ("10.9.0.1:1", "10.9.0.1", "10.9.0.5", OwnAddress),
+            ("10.9.0.1:1", "0.0.0.0", "10.9.0.5", OwnAddress),
+            ("203.0.113.8:1", "127.0.0.1", "203.0.113.9", OwnAddress),
+            ("0.0.0.0:1", "203.0.113.8", "203.0.113.8", OwnAddress),
+        ] {
+            let found = place(
+                &[bind.parse().unwrap()],
+                &[other.parse().unwrap()],
+                &[tier.parse().unwrap()],
+            );
+            assert_eq!(found, [expected], "{bind} beside {other} for {tier}");
         }
     }
 }
