@@ -138,8 +138,8 @@ fn only_pools_of_mqtt_without_an_http_check_get_the_check_for_emqx() {
     let login = "101a00044d51545404c2003c0005636865636b00017500046b657931";
     let source = format!(
         "{PLAIN} default-server on-marked-down shutdown-sessions\n\
-         listen login\n bind *:1884\n option tcp-check\n tcp-check send-binary {login}\n server a 192.0.2.12:1883 check rise 4 send-proxy\n\
-         listen own\n bind *:1885\n option httpchk GET /ready\n server a 192.0.2.13:1883 check port 8080\n\
+         listen login\n bind *:1884\n option tcp-check\n tcp-check send-binary {login}\n server a 192.0.2.12:1883 check rise 1 inter 500ms send-proxy\n\
+         listen own\n bind *:1885\n option httpchk GET /ready\n server a 192.0.2.13:1883 check port 8080 rise 4\n\
          listen passed\n bind *:8883\n server a 192.0.2.11:8883 check\n\
          listen dashboard\n bind *:18083\n server a 192.0.2.11:18083 check\n\
          listen database\n bind *:5432\n server a 192.0.2.11:5432 check\n"
@@ -164,7 +164,8 @@ fn only_pools_of_mqtt_without_an_http_check_get_the_check_for_emqx() {
         assert_eq!(routing["topic"] == "tidegate/probe", has_routing, "{name}");
         assert!(steps.contains(&format!("Pool {name} {said}")), "{steps}");
     }
-    assert_eq!(settings["pools"]["login"]["health"]["rise"], 4);
+    assert_eq!(settings["pools"]["login"]["health"], settings["pools"]["mqtt"]["health"]);
+    assert_eq!(settings["pools"]["own"]["health"]["rise"], 4);
     assert_eq!(edited["pools"]["login"]["proxy_protocol"], "v1");
 
     // Without the option, the login stays, and the file is a secret.

@@ -21,9 +21,6 @@ const TABLES_WITH_PATHS: [&str; 2] = ["certificates", "tls"];
 /// The ports of EMQX's own listeners for clients.
 const EMQX_PORTS: [u16; 4] = [1883, 8083, 8084, 8883];
 
-/// The keys of `health` that only the MQTT probe has.
-const MQTT_PROBE_KEYS: [&str; 5] = ["probe", "version", "client_id", "username", "password"];
-
 /// The listeners, pools and comments of an import.
 pub struct ImportedTables<'f>(DraftConfig<'f>);
 
@@ -44,7 +41,7 @@ pub struct EmqxPool {
     /// The pool's name.
     pub name: String,
     /// The source has an HTTP check for it, which stays. Otherwise the pool has neither
-    /// `health.probe` nor `on_down` now.
+    /// `health` nor `on_down` now.
     pub has_own_check: bool,
     /// tidegate can speak MQTT with its brokers, as a probe does. It cannot where it only passes
     /// on the clients' TLS or WebSocket.
@@ -232,10 +229,14 @@ impl<'f> ImportedTables<'f> {
     }
 }
 
-/// Removes the kind of probe and `on_down`. The intervals and counts of the source stay.
+/// Removes the health check and `on_down`. Intervals and counts that suit another check would
+/// shorten the wait for a starting node.
 fn remove_check(pool: &mut DraftPool) {
-    if pool.settings.has("health.probe") {
-        let text = "the check of EMQX's API replaces this MQTT check and its login";
+    // A check of HAProxy has a timeout even if the source sets nothing.
+    let is_tuned = matches!(pool.settings.get("health"), Some(TomlValue::Table(health))
+        if health.entries().iter().any(|(key, _)| key != "timeout"));
+    if is_tuned {
+        let text = "the check of EMQX's API replaces the source's check, with its intervals, counts and login";
         pool.notes.explain(pool.pos, "--emqx", text);
     }
     if !pool.settings.has("on_down") {
@@ -243,16 +244,7 @@ fn remove_check(pool: &mut DraftPool) {
         pool.notes.explain(pool.pos, "--emqx", text);
     }
     pool.settings.remove("on_down");
-    if let Some(TomlValue::Table(mut health)) = pool.settings.get("health").cloned() {
-        for key in MQTT_PROBE_KEYS {
-            health.remove(key);
-        }
-        if health.is_empty() {
-            pool.settings.remove("health");
-        } else {
-            pool.settings.set("health", health);
-        }
-    }
+    pool.settings.remove("health");
 }
 
 fn for_each_path(table: &mut TomlTable, visit: &mut impl FnMut(&mut String)) {
