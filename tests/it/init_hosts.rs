@@ -105,3 +105,24 @@ fn what_is_on_loopback_gets_a_todo_unless_the_tier_is_there_too() {
         assert!(beside.todos().is_empty(), "{}", beside.text);
     }
 }
+
+#[test]
+fn emqx_nodes_on_one_host_do_not_get_one_check_of_the_api() {
+    let source = format!("{MQTT} server b 10.0.0.11:1884 check\n");
+    let imported = Written::of(&source, &format!("--emqx {TIER}"));
+    assert!(imported.output.contains("Pool mqtt keeps the check"), "{}", imported.output);
+
+    let folder = Folder::new();
+    let (code, _, errors) = init(&folder, "tier", "--emqx --brokers a.test:1883,a.test:1884");
+    assert!(code == Some(0) && errors.contains("share a host"), "{errors}");
+    let file = folder.path().join("tier/tidegate.toml");
+    let (code, _, errors) = outcome(Command::new(BINARY).arg("check").arg(&file));
+    assert_eq!((code, &*errors), (Some(0), ""));
+
+    for text in [imported.text, fs::read_to_string(file).unwrap()] {
+        let todo = text.lines().find(|line| line.starts_with("# TODO "));
+        assert!(todo.is_some_and(|todo| todo.contains("share a host")), "{text}");
+        assert!(!text.contains("\nhealth.probe = \"http\"") && !text.contains("load."), "{text}");
+        assert!(text.contains("\n#health.routing.topic"), "{text}");
+    }
+}

@@ -3,7 +3,7 @@
 //! Those files lie in another directory and run on other hosts, so paths and addresses can be
 //! changed here. Nothing in this file reads the source again.
 
-use crate::model::{DraftConfig, DraftListener, DraftPool, port_of};
+use crate::model::{DraftConfig, DraftListener, DraftPool, host_of, port_of};
 use crate::note::NoteLevel;
 use crate::protocol::has_dashboard_port;
 use crate::sources::{FileAccess, ImportError, join};
@@ -20,6 +20,9 @@ const TABLES_WITH_PATHS: [&str; 2] = ["certificates", "tls"];
 
 /// The ports of EMQX's own listeners for clients.
 const EMQX_PORTS: [u16; 4] = [1883, 8083, 8084, 8883];
+
+/// The TODO of a pool whose EMQX nodes share a host.
+pub const SHARED_HOST: &str = "two nodes share a host, and one health.port cannot check the API of both. The present check does not keep clients away from a starting node, which may accept wrong passwords. Give each node an address of its own, and then write health.probe = \"http\" (docs/emqx.md#a-node-that-starts)";
 
 /// The listeners, pools and comments of an import.
 pub struct ImportedTables<'f>(DraftConfig<'f>);
@@ -40,14 +43,24 @@ pub struct ImportedListener {
 pub struct EmqxPool {
     /// The pool's name.
     pub name: String,
-    /// The source has an HTTP check for it, which stays. Otherwise the pool has neither
-    /// `health` nor `on_down` now.
-    pub has_own_check: bool,
+    /// What has become of its health check.
+    pub check: EmqxCheck,
     /// tidegate can speak MQTT with its brokers, as a probe does. It cannot where it only passes
     /// on the clients' TLS or WebSocket.
     pub speaks_mqtt: bool,
-    /// The keys that the pool has, without those of the tables within it.
+    /// The keys that the pool has, and `health.username` if its check has a login.
     pub keys: Vec<String>,
+}
+
+/// The health check of a pool of EMQX nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EmqxCheck {
+    /// The pool has neither `health` nor `on_down` now, and is ready for those of EMQX.
+    Replaced,
+    /// The source has an HTTP check, which stays.
+    OwnHttp,
+    /// The source's check stays, with a TODO, because two nodes share a host.
+    SharedHost,
 }
 
 /// The text for one file.
@@ -199,15 +212,23 @@ impl<'f> ImportedTables<'f> {
         }
         let pools = self.0.pools.iter_mut().filter(|pool| serving.contains(&pool.name));
         let prepare = |pool: &mut DraftPool| {
-            let has_own_check = pool.settings.get("health.probe") == Some(&"http".into());
-            if !has_own_check {
+            let check = if pool.settings.get("health.probe") == Some(&"http".into()) {
+                EmqxCheck::OwnHttp
+            } else if has_shared_host(pool) {
+                pool.notes.todo(pool.pos, "--emqx", SHARED_HOST);
+                EmqxCheck::SharedHost
+            } else {
                 remove_check(pool);
-            }
+                EmqxCheck::Replaced
+            };
+            let mut keys: Vec<_> =
+                pool.settings.entries().iter().map(|(key, _)| key.clone()).collect();
+            keys.extend(pool.settings.has("health.username").then(|| "health.username".to_owned()));
             EmqxPool {
                 name: pool.name.clone(),
-                has_own_check,
+                check,
                 speaks_mqtt: read.contains(&pool.name),
-                keys: pool.settings.entries().iter().map(|(key, _)| key.clone()).collect(),
+                keys,
             }
         };
         pools.map(prepare).collect()
@@ -227,6 +248,12 @@ impl<'f> ImportedTables<'f> {
         }
         names
     }
+}
+
+fn has_shared_host(pool: &DraftPool) -> bool {
+    let addresses = pool.endpoints.iter().map(|endpoint| &endpoint.address).chain(&pool.names);
+    let mut hosts = HashSet::new();
+    !addresses.into_iter().all(|address| hosts.insert(host_of(address)))
 }
 
 /// Removes the health check and `on_down`. Intervals and counts that suit another check would

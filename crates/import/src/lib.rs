@@ -38,7 +38,9 @@ mod websocket;
 mod writer;
 mod yaml;
 
-pub use embedding::{EmbeddedText, EmqxPool, ImportedListener, ImportedTables};
+pub use embedding::{
+    EmbeddedText, EmqxCheck, EmqxPool, ImportedListener, ImportedTables, SHARED_HOST,
+};
 pub use ports::LeftOutPort;
 pub use sources::{FileAccess, ImportError, SyntaxError};
 

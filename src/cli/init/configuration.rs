@@ -4,9 +4,9 @@
 //! has dotted keys, so that more keys and tables can be appended to the file: TOML lets nothing add
 //! to a table in braces.
 
-use super::host::{BrokerAddress, HostAddress};
+use super::host::{self, BrokerAddress, HostAddress};
 use super::plan::{PlannedInstance, PortUse, TierPlan};
-use tidegate_import::{EmbeddedText, EmqxPool};
+use tidegate_import::{EmbeddedText, EmqxCheck, EmqxPool, SHARED_HOST};
 
 /// The end of a pool of brokers of which nothing is known. Its probe is the one that notices a
 /// broker that hangs.
@@ -69,8 +69,15 @@ pub(super) fn text(
 ) -> String {
     let head = head(plan, instance, "");
     let [mqtt, tls] = [PortUse::Mqtt, PortUse::Tls].map(|purpose| plan.bind(instance, purpose));
+    let settings = match (is_emqx, host::has_shared_host(brokers)) {
+        (false, _) => ANY_BROKER.to_owned(),
+        (true, false) => EMQX.to_owned(),
+        (true, true) => {
+            let advice = emqx_settings(EmqxCheck::SharedHost, |_| true);
+            format!("{ANY_BROKER}on_down = \"keep\"\n# TODO {SHARED_HOST}\n{advice}")
+        }
+    };
     let brokers = brokers_key(brokers);
-    let settings = if is_emqx { EMQX } else { ANY_BROKER };
     format!(
         r#"{head}
 [[listeners]]
@@ -96,19 +103,30 @@ pub(super) fn imported_text(
     format!("{}\n{}", head(plan, instance, &imported.instance_keys), imported.tables)
 }
 
-/// The end of an imported pool: the paragraphs of [`EMQX`] that can work there.
+/// The end of an imported pool.
 pub(super) fn emqx_pool_end(pool: &EmqxPool) -> String {
+    emqx_settings(pool.check, |key| {
+        let is_set = pool.keys.iter().any(|known| known == key);
+        !is_set && (pool.speaks_mqtt || key != "health.routing.topic")
+    })
+}
+
+/// The paragraphs of [`EMQX`] that can work beside this check. `is_free`: whether the pool can take
+/// a key.
+fn emqx_settings(check: EmqxCheck, is_free: impl Fn(&str) -> bool) -> String {
     let can_be_uncommented = |line: &str| {
         let Some((key, _)) = line.strip_prefix('#').and_then(|line| line.split_once(" = ")) else {
             return true;
         };
-        let is_set = pool.keys.iter().any(|known| known == key);
-        !is_set && (pool.speaks_mqtt || key != "health.routing.topic")
+        // Like the check, `load` has one port for the API of all nodes.
+        is_free(key) && (check != EmqxCheck::SharedHost || key != "load.token_file")
     };
     let mut paragraphs: Vec<_> = EMQX.trim_end().split("\n\n").collect();
     paragraphs.retain(|paragraph| paragraph.lines().all(can_be_uncommented));
-    if pool.has_own_check {
-        paragraphs[0] = "# This pool keeps the HTTP check of its source.";
+    match check {
+        EmqxCheck::Replaced => {}
+        EmqxCheck::OwnHttp => paragraphs[0] = "# This pool keeps the HTTP check of its source.",
+        EmqxCheck::SharedHost => paragraphs[0] = "# This pool does not check the API of EMQX.",
     }
     paragraphs.join("\n\n") + "\n"
 }

@@ -88,6 +88,13 @@ pub(super) struct BrokerAddress {
     pub(super) port: u16,
 }
 
+/// Whether two brokers have the same host and different ports.
+pub(super) fn has_shared_host(brokers: &[BrokerAddress]) -> bool {
+    brokers
+        .iter()
+        .any(|one| brokers.iter().any(|other| other.host == one.host && other.port != one.port))
+}
+
 impl fmt::Display for BrokerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.host.bracketed(), self.port)

@@ -27,6 +27,7 @@ use imported::{ImportSummary, ImportedSource};
 use plan::TierPlan;
 use std::path::PathBuf;
 use tidegate_gossip::generate_key;
+use tidegate_import::SHARED_HOST;
 use tidegate_runtime::clock;
 
 /// Where to write, for which brokers and hosts.
@@ -78,7 +79,11 @@ pub(super) fn init(args: &InitArgs) -> Result<(), CliError> {
         let text = configuration::text(&plan, instance, &args.brokers, args.emqx);
         NewFile::public(&instance.file(), text)
     }));
-    write(args, &plan, &files, None)
+    write(args, &plan, &files, None)?;
+    if args.emqx && host::has_shared_host(&args.brokers) {
+        eprint_line(&format!("warning: {SHARED_HOST}"));
+    }
+    Ok(())
 }
 
 fn init_from(args: &InitArgs) -> Result<(), CliError> {

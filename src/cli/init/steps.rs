@@ -9,6 +9,7 @@ use crate::cli::counted;
 use std::fmt::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use tidegate_import::EmqxCheck;
 
 const UPGRADE: &str = "To upgrade an instance, start the new binary with the same command while the old one runs.\n\
                        Clients without TLS stay connected, and those with TLS reconnect once.\n";
@@ -119,9 +120,12 @@ fn import_report(imported: &ImportSummary) -> String {
     out.push_str(LIMITS);
     let Some(emqx_pools) = &imported.emqx_pools else { return out };
     for name in &imported.pools {
-        let check = match emqx_pools.iter().find(|pool| pool.name == *name) {
-            Some(pool) if pool.has_own_check => "keeps the HTTP check of the source",
-            Some(_) => "has the health check for EMQX",
+        let check = match emqx_pools.iter().find(|pool| pool.name == *name).map(|pool| pool.check) {
+            Some(EmqxCheck::Replaced) => "has the health check for EMQX",
+            Some(EmqxCheck::OwnHttp) => "keeps the HTTP check of the source",
+            Some(EmqxCheck::SharedHost) => {
+                "keeps the check of the source, because two nodes share a host"
+            }
             None => "shows no sign of MQTT, and has no settings for EMQX",
         };
         writeln!(out, "Pool {name} {check}.").ok();
