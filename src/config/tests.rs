@@ -287,3 +287,20 @@ fn a_list_of_several_listeners_is_checked_once() {
     assert!(loaded.config.listeners.iter().all(|listener| listener.lists.only.is_some()));
     assert_eq!(host.reads.get(), 1);
 }
+
+#[test]
+fn one_http_check_for_two_brokers_of_a_host_is_a_warning() {
+    for (brokers, health, is_shared) in [
+        ("'10.0.0.1:1883', '10.0.0.1:1884'", "probe = 'http'", true),
+        ("'a.test:1883', 'A.test.:1884'", "probe = 'http', port = 8080", true),
+        ("'10.0.0.1:1883', '10.0.0.2:1884'", "probe = 'http'", false),
+        ("'10.0.0.1:1883', '10.0.0.1:1884'", "probe = 'http', port = 0", false),
+        ("'10.0.0.1:1883', '10.0.0.1:1884'", "probe = 'mqtt'", false),
+    ] {
+        let text = format!(
+            "listeners = [{{ bind = '127.0.0.1:1883' }}]\n[pools.p]\nendpoints = [{brokers}]\nhealth = {{ {health} }}"
+        );
+        let warnings = parse(Path::new("tidegate.toml"), &text, &BareHost).unwrap().warnings;
+        assert_eq!(paths(&warnings).contains(&"pools.p.health"), is_shared, "{text}");
+    }
+}

@@ -25,6 +25,7 @@ mod passthrough;
 mod pool;
 mod routing;
 mod rules;
+mod shared_host;
 mod source;
 mod timeouts;
 mod tls;

@@ -2,7 +2,10 @@
 
 use super::instance::CONNECTIONS_MAX;
 use super::parse::{self, DAY, HOUR, MINUTE, ms, s};
-use super::{ConfigValue, ConflictIndex, former, health, load, outbound, source, websocket, zones};
+use super::{
+    ConfigValue, ConflictIndex, former, health, load, outbound, shared_host, source, websocket,
+    zones,
+};
 use crate::config::key::{
     ValueForm, ValueType, boolean, duration, integer, number, text, word, word_or_duration,
 };
@@ -62,6 +65,9 @@ pub(super) fn pool(
     if pool.empty_evacuating_after.is_some() && !health.probe.sees_evacuations() {
         let message = "has no effect, because this health probe cannot see an evacuation; write probe = \"http\" in health";
         table.warning("empty_evacuating_after", message);
+    }
+    if let Some(source) = &source {
+        shared_host::check(table, source, &health.probe);
     }
     let tls = table.option(
         "tls",

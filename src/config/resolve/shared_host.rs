@@ -1,0 +1,36 @@
+//! Warns of a pool in which one HTTP health check would decide about two brokers.
+
+use crate::config::table::ConfigTable;
+use std::collections::HashMap;
+use tidegate_brokers::discovery::{DnsSource, Source};
+use tidegate_brokers::health::Probe;
+
+/// Checks the pool in `table`. Names are compared as they are written, without a look-up.
+pub(super) fn check(table: &ConfigTable<'_>, source: &Source, probe: &Probe) {
+    let Probe::Http { port: Some(port), .. } = probe else { return };
+    let mut ports = HashMap::new();
+    let shared =
+        brokers(source).find(|(host, own)| *ports.entry(host.clone()).or_insert(*own) != *own);
+    if let Some((host, _)) = shared {
+        let message = format_args!(
+            "port {port} of {host} decides about several brokers, so all of them get no clients when one stops; give each broker an address of its own, or write probe = \"mqtt\""
+        );
+        table.warning("health", message);
+    }
+}
+
+/// The host and the port of each broker that the file names.
+fn brokers(source: &Source) -> impl Iterator<Item = (String, u16)> {
+    let (fixed, names) = match source {
+        Source::Fixed(fixed) => (fixed.as_slice(), [].as_slice()),
+        Source::Several { fixed, names } => (fixed.as_slice(), names.as_slice()),
+        Source::Dns(_) => Default::default(),
+    };
+    let fixed = fixed.iter().map(|broker| (broker.addr.ip().to_string(), broker.addr.port()));
+    fixed.chain(names.iter().filter_map(|named| match &named.source {
+        DnsSource::Addresses { name, port, .. } => {
+            Some((name.trim_end_matches('.').to_ascii_lowercase(), *port))
+        }
+        DnsSource::Srv { .. } => None,
+    }))
+}
