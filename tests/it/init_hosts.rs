@@ -126,3 +126,65 @@ fn emqx_nodes_on_one_host_do_not_get_one_check_of_the_api() {
         assert!(text.contains("\n#health.routing.topic"), "{text}");
     }
 }
+
+#[test]
+fn the_output_names_what_prevents_the_gain_and_the_edits_of_the_guide_bring_it() {
+    let servers = |port: u16| format!(" server a 10.0.0.11:{port}\n server b 10.0.0.12:{port}\n");
+    let source = format!(
+        "defaults\n timeout client 240s\n timeout server 240s\n\
+         frontend mqtt\n bind *:1883\n default_backend mqtt_backend\n\
+         frontend ws\n bind *:8083\n default_backend mqtt_ws_backend\n\
+         backend mqtt_backend\n stick-table type string len 32 size 100k\n \
+         stick on req.payload(0,0),mqtt_field_value(connect,client_identifier)\n{}\
+         backend mqtt_ws_backend\n balance roundrobin\n{}",
+        servers(1883),
+        servers(8083)
+    );
+    let folder = Folder::new();
+    folder.write("source", &source);
+    let (_, output, _) = init(&folder, "tier", &format!("--from source --emqx {TIER}"));
+    let advice: Vec<_> = output.lines().filter_map(|line| line.split_once(": see docs/")).collect();
+    let subjects: Vec<_> = advice.iter().map(|(subject, _)| *subject).take(2).collect();
+    assert_eq!(
+        subjects,
+        [
+            "Pool mqtt_backend has sticky sessions, and does not count connections",
+            "Listener ws forwards clients unread, and can hold no wills"
+        ]
+    );
+    assert!(output.contains("with 0 TODOs") && advice.len() == 2, "{output}");
+
+    let (page, heading) = advice[0].1.split_once('#').unwrap();
+    let page = fs::read_to_string(format!("docs/{page}")).unwrap();
+    let is_linked = |section: &&str| section.to_lowercase().replace(' ', "-").starts_with(heading);
+    let section = page.split("\n## ").find(is_linked).unwrap();
+    let diff = section.split("```").nth(1).unwrap().strip_prefix("diff").unwrap();
+    let file = folder.path().join("tier/lb-1.toml");
+    fs::write(&file, patched(&fs::read_to_string(&file).unwrap(), diff)).unwrap();
+    let loaded = tidegate::config::load(&file).unwrap_or_else(|errors| panic!("{errors}"));
+    let settings = loaded.redacted_json();
+    assert_eq!(settings["listeners"][1]["protocol"], "mqtt-ws");
+    assert_eq!(settings["pools"]["mqtt_ws_backend"]["transport"], "ws");
+    for pool in settings["pools"].as_object().unwrap().values() {
+        assert_eq!([&pool["policy"], &pool["affinity"]], ["least-connections", "none"]);
+    }
+}
+
+/// Applies a diff without line numbers, which may skip lines of the text.
+fn patched(text: &str, diff: &str) -> String {
+    let mut lines: Vec<_> = text.lines().collect();
+    let mut next = 0;
+    for (sign, line) in diff.lines().filter(|line| !line.is_empty()).map(|line| line.split_at(1)) {
+        if sign == "+" {
+            lines.insert(next, line);
+        } else {
+            next += lines[next..].iter().position(|old| *old == line).expect(line);
+        }
+        if sign == "-" {
+            lines.remove(next);
+        } else {
+            next += 1;
+        }
+    }
+    lines.join("\n")
+}

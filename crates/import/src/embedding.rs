@@ -8,7 +8,7 @@ use crate::note::NoteLevel;
 use crate::protocol::has_dashboard_port;
 use crate::sources::{FileAccess, ImportError, join};
 use crate::value::{TomlTable, TomlValue};
-use crate::{ImportOutput, LeftOutPort, old_host, ports, writer};
+use crate::{ImportOutput, LeftOutPort, old_host, ports, unread, writer};
 use std::collections::{BTreeSet, HashSet};
 
 /// The keys of listeners and pools whose values are paths, also in the tables within them.
@@ -36,6 +36,8 @@ pub struct ImportedListener {
     pub bind: String,
     /// `false` if it is commented out.
     pub is_open: bool,
+    /// The listener may have MQTT clients, and forwards them without reading.
+    pub is_unread: bool,
 }
 
 /// A pool whose brokers are taken for EMQX nodes.
@@ -100,6 +102,7 @@ impl<'f> ImportedTables<'f> {
             name: listener.name.clone(),
             bind: listener.bind.clone(),
             is_open: !listener.notes.closes(),
+            is_unread: unread::has_cost(listener, &self.0),
         };
         self.0.listeners().map(describe).collect()
     }
@@ -112,6 +115,15 @@ impl<'f> ImportedTables<'f> {
     /// The names of the pools that are not commented out.
     pub fn pool_names(&self) -> Vec<String> {
         let pools = self.0.pools.iter().filter(|pool| !pool.is_commented_out);
+        pools.map(|pool| pool.name.clone()).collect()
+    }
+
+    /// The names of the pools in which a hash chooses among several brokers, whatever their load.
+    pub fn hashing_pool_names(&self) -> Vec<String> {
+        let pools = self.0.pools.iter().filter(|pool| {
+            let has_choice = pool.endpoints.len() > 1 || !pool.names.is_empty();
+            !pool.is_commented_out && has_choice && pool.settings.has("affinity_strict")
+        });
         pools.map(|pool| pool.name.clone()).collect()
     }
 

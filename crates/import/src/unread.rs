@@ -16,7 +16,8 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
     }
 }
 
-fn has_cost(listener: &DraftListener, config: &DraftConfig<'_>) -> bool {
+/// Whether a listener may have MQTT clients, and does not read them.
+pub(crate) fn has_cost(listener: &DraftListener, config: &DraftConfig<'_>) -> bool {
     listener.protocol.is_unread()
         && !listener.is_dashboard
         && !config.pools_of(listener).into_iter().all(has_dashboard_port)

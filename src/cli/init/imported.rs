@@ -40,7 +40,11 @@ pub(super) struct ImportSummary {
     /// The name and `bind` of each listener of the first instance that is not commented out.
     pub(super) listeners: Vec<(String, String)>,
     pub(super) left_out: Vec<LeftOutPort>,
+    /// The names of the listeners that read no MQTT, and so hold no wills.
+    pub(super) unread_listeners: Vec<String>,
     pub(super) pools: Vec<String>,
+    /// The names of the pools that do not count connections.
+    pub(super) hashing_pools: Vec<String>,
     /// `None`: without `--emqx`.
     pub(super) emqx_pools: Option<Vec<EmqxPool>>,
     /// The names of the address lists that were written.
@@ -118,11 +122,17 @@ impl ImportedSource {
             .filter(|one| one.imported.is_open && !one.placement.is_commented_out());
         ImportSummary {
             todos,
+            unread_listeners: open
+                .clone()
+                .filter(|one| one.imported.is_unread)
+                .map(|one| one.imported.name.clone())
+                .collect(),
             listeners: open
                 .map(|one| (one.imported.name.clone(), one.bind(&plan.instances[0])))
                 .collect(),
             left_out,
             pools: self.tables.pool_names(),
+            hashing_pools: self.tables.hashing_pool_names(),
             emqx_pools: self.emqx_pools,
             lists,
             needed_files: self.needed_files,

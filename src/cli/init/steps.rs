@@ -17,6 +17,9 @@ const UPGRADE: &str = "To upgrade an instance, start the new binary with the sam
 const LIMITS: &str = "Limits now apply to the whole tier: max_connections of a pool or broker, and source of a listener.\n\
                       If several balancers each had such a limit, write their sum.\n";
 
+const FULL_USE: &str = "see docs/guide/4-haproxy-and-nginx.md#get-even-brokers-and-held-wills";
+const UNREAD: &str = "see docs/haproxy.md#ports-that-are-forwarded-unread";
+
 /// The service has `ProtectHome` and `PrivateTmp`.
 const SERVICE_FILES: &str = "For the systemd service, these files must lie outside of /home, /root and /tmp, and the group\n\
                              tidegate-keys must be able to read them. If you move one, change its path in each configuration.\n";
@@ -116,6 +119,17 @@ fn import_report(imported: &ImportSummary) -> String {
     let mut out = format!("Imported {listeners} and {pools}, with {todos}.{task}\n");
     for port in &imported.left_out {
         writeln!(out, "{port}").ok();
+    }
+    for name in &imported.hashing_pools {
+        writeln!(
+            out,
+            "Pool {name} has sticky sessions, and does not count connections: {FULL_USE}"
+        )
+        .ok();
+    }
+    for name in &imported.unread_listeners {
+        writeln!(out, "Listener {name} forwards clients unread, and can hold no wills: {UNREAD}")
+            .ok();
     }
     out.push_str(LIMITS);
     let Some(emqx_pools) = &imported.emqx_pools else { return out };
