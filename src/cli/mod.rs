@@ -72,6 +72,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Write configuration, keys and a test certificate for one instance or a tier
+    #[command(after_help = init::EXAMPLES)]
     Init(init::InitArgs),
     /// Run an instance; SIGTERM starts a graceful shutdown
     Run(FileArgs),

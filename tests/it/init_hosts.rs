@@ -188,3 +188,17 @@ fn patched(text: &str, diff: &str) -> String {
     }
     lines.join("\n")
 }
+
+#[test]
+fn the_examples_of_the_help_work() {
+    let (_, help, _) = outcome(Command::new(BINARY).args(["init", "--help"]));
+    let examples: Vec<_> =
+        help.lines().filter_map(|line| line.strip_prefix("  tidegate init tier ")).collect();
+    assert_eq!(examples.len(), 2, "{help}");
+    for options in examples {
+        let folder = Folder::new();
+        folder.write("haproxy.cfg", MQTT);
+        let (code, _, errors) = init(&folder, "tier", options);
+        assert_eq!((code, &*errors), (Some(0), ""), "{options}");
+    }
+}

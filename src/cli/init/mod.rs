@@ -30,6 +30,11 @@ use tidegate_gossip::generate_key;
 use tidegate_import::SHARED_HOST;
 use tidegate_runtime::clock;
 
+/// The end of `init --help`.
+pub(super) const EXAMPLES: &str = "Examples:
+  tidegate init tier --brokers 10.0.0.11:1883,10.0.0.12:1883 --tier 10.0.0.5,10.0.0.6
+  tidegate init tier --from haproxy.cfg --emqx --tier 10.0.0.5,10.0.0.6";
+
 /// Where to write, for which brokers and hosts.
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
