@@ -221,11 +221,11 @@ command_guide() {
     launch guide "$@"
 }
 
-# Sends the same clients to generated configurations in HAProxy and NGINX, and to tidegate after `tidegate import`.
+# Sends the same clients to generated configurations in HAProxy and NGINX, and to tidegate after `import` and, on another host, after `init --from`.
 #
 #   testbed.sh imports [SEED | FIRST-LAST]... [--only haproxy | nginx | emqx] [--jobs N] [--print]
 #
-# Exits with 1 if tidegate serves a client that the original refuses, or differs without a TODO, and with 2 if there is no result.
+# Exits with 1 if tidegate serves a client that the original refuses, differs without a TODO, or leaves out a port unnamed, and with 2 if there is no result.
 command_imports() {
     need nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" || exit 2
     launch imports.compare "$@"

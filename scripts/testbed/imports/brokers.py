@@ -3,16 +3,19 @@
 import base64
 import contextlib
 import hashlib
+import itertools
 import re
 import socket
 import ssl
 import threading
 from pathlib import Path
 
-from .case import POOLS, broker_host
+from .case import POOLS, SHARED_HOST, UNUSUAL_PORT, broker_host
 
 CONNACK = b"\x20\x02\0\0"
 API_LOGIN = "Basic a2V5OnNlY3JldA=="
+# The API demands that login on this port, and none on those of EMQX.
+LOGIN_PORT = 5001
 
 _PATHS = ("/mqtt", "/ws", "/")
 _WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
@@ -41,7 +44,7 @@ def _proxy_header(connection: socket.socket) -> str:
     if start == b"PROXY ":
         while not start.endswith(b"\n"):
             start += receive(connection, 1)
-        return f"v1 {start.decode().split()[2]}"
+        return f"v1 {start.decode().split()[2].removeprefix('::ffff:')}"
     if start != b"\r\n\r\n\0\r":
         raise ConnectionResetError
     addresses = receive(connection, int.from_bytes(receive(connection, 10)[8:]))
@@ -55,10 +58,9 @@ class Brokers:
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._tls.load_cert_chain(folder / "server.pem")
         self._tls.num_tickets = 0
-        hosts = [(pool, number, expects) for pool in POOLS for number in (1, 2) for expects in (False, True)]
-        for pool, number, expects_header in hosts:
-            for port in (1883, 8883, 8083, 18083):
-                server = socket.create_server((broker_host(pool, number, expects_header=expects_header), port))
+        for pool, number, expects_header, is_local in itertools.product(POOLS, (1, 2, SHARED_HOST), (False, True), (False, True)):
+            for port in (1884, 18084) if number == SHARED_HOST else (1883, 8883, 8083, UNUSUAL_PORT, 18083, LOGIN_PORT):
+                server = socket.create_server((broker_host(pool, number, expects_header=expects_header, is_local=is_local), port))
                 threading.Thread(target=self._accept, args=(server, pool, expects_header), daemon=True).start()
 
     def _accept(self, server: socket.socket, pool: int, expects_header: bool) -> None:
@@ -70,8 +72,8 @@ class Brokers:
             stack.enter_context(connection)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             port = connection.getsockname()[1]
-            if port == 18083:
-                status = 200 if API_LOGIN in receive_head(connection) else 401
+            if port in (18083, 18084, LOGIN_PORT):
+                status = 200 if API_LOGIN in receive_head(connection) or port != LOGIN_PORT else 401
                 connection.sendall(f"HTTP/1.1 {status} X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode())
                 return
             facts = [f"pool {pool}, port {port}"]
@@ -79,11 +81,12 @@ class Brokers:
                 facts.append(_proxy_header(connection))
             if port == 8883:
                 connection = stack.enter_context(self._tls.wrap_socket(connection, server_side=True))
-            if port == 8083:
+            is_websocket = port in (8083, UNUSUAL_PORT)
+            if is_websocket:
                 facts.append(self._upgrade(connection))
-            packet = self._frame(connection) if port == 8083 else self._connect(connection)
+            packet = self._frame(connection) if is_websocket else self._connect(connection)
             self.seen[packet[14:].decode("latin-1")] = ", ".join(facts)
-            connection.sendall(b"\x82\x04" * (port == 8083) + CONNACK)
+            connection.sendall(b"\x82\x04" * is_websocket + CONNACK)
             # The client's DISCONNECT, or its end.
             connection.recv(99)
 

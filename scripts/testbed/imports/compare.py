@@ -1,4 +1,8 @@
-"""Runs each case in its own proxy, imports it, runs the result in tidegate, and compares what happens to the same clients."""
+"""Runs each case in its own proxy, converts it, runs the results in tidegate, and compares what happens to the same clients.
+
+The result of `import` runs on the old host, and that of `init --from` on a new one. Neither may serve a client that the original refuses.
+Without a TODO, each must serve the same clients on every port that it does not name as left out, also after the address lists have changed.
+"""
 
 import argparse
 import asyncio
@@ -13,23 +17,22 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 from .. import runs
 from ..machine import packaged
 from ..process import SETUP_TIMEOUT_S, Process, SetupError
-from . import emqx, haproxy, nginx, pki
+from . import emqx, haproxy, hosts, nginx, pki, results
 from .brokers import Brokers
-from .case import PROXY_HOST, Case, Dice
+from .case import NEW_PUBLIC, OLD_INNER, OLD_PUBLIC, Case, Dice
 from .probes import Outcome, Probe, Prober, first_probes, variations
+from .results import Result
 
 SUITES = ("haproxy", "nginx", "emqx")
 
 # Seeds in one run. Runs can be side by side, and HAProxy lets some clients wait for its inspect delay, so many --jobs help.
 BATCH = 100
-
-# The exit code of `tidegate import` if a listener is commented out, or `check` refuses the result.
-EXIT_REFUSED = 64
 
 
 @functools.cache
@@ -44,10 +47,10 @@ def _nginx_settings() -> str:
     return settings
 
 
-def _listens(port: int) -> bool:
+def _listens(host: str, port: int) -> bool:
     """Connects from an address that no probe has, because the connection counts towards its limits."""
     try:
-        socket.create_connection((PROXY_HOST, port), SETUP_TIMEOUT_S, ("127.77.200.1", 0)).close()
+        socket.create_connection((host, port), SETUP_TIMEOUT_S, ("10.77.200.1", 0)).close()
     except ConnectionRefusedError:
         return False
     except ConnectionResetError:
@@ -57,11 +60,11 @@ def _listens(port: int) -> bool:
 
 
 @contextlib.contextmanager
-def _running(log: Path, ports: list[int], *command: str) -> Iterator[None]:
+def _running(log: Path, host: str, ports: list[int], *command: str) -> Iterator[None]:
     process = Process(log, *command)
     try:
         deadline = time.monotonic() + SETUP_TIMEOUT_S
-        while not all(map(_listens, ports)):
+        while not all(_listens(host, port) for port in ports):
             has_ended = os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
             if has_ended or time.monotonic() > deadline:
                 raise SetupError(f"does not start: {log.read_text()[-600:]}")
@@ -71,42 +74,85 @@ def _running(log: Path, ports: list[int], *command: str) -> Iterator[None]:
         process.kill()
 
 
-def _probe_original(case: Case, folder: Path, prober: Prober) -> dict[Probe, Outcome]:
-    name = next(iter(case.files))
-    command = ["haproxy", "-db", "-f", name]
-    if name == "nginx.conf":
-        command = ["nginx", "-p", str(folder), "-e", "stderr", "-c", str(folder / name), "-g", _nginx_settings()]
+@dataclass
+class _Original:
+    """What has happened to the clients of the original."""
+
+    outcomes: dict[Probe, Outcome]
+    # The same at the public address, if the tier moves there from the inner network.
+    public: dict[Probe, Outcome]
+
+
+def _probe_original(case: Case, folder: Path, prober: Prober) -> _Original:
+    command = ["haproxy", "-db", "-f", case.source]
+    if case.source == "nginx.conf":
+        command = ["nginx", "-p", str(folder), "-e", "stderr", "-c", str(folder / case.source), "-g", _nginx_settings()]
     variables = [f"{variable}={value}" for variable, value in case.environment.items()]
     outcomes: dict[Probe, Outcome] = {}
-    with _running(folder / "original.log", [port.number for port in case.ports], "env", *variables, *command):
+    with _running(folder / "original.log", case.address, [port.number for port in case.ports], "env", *variables, *command):
         for port in case.ports:
-            first = {probe: prober.run(probe) for probe in first_probes(port)}
+            first = {probe: prober.run(probe, case.address) for probe in first_probes(port)}
             good = max(first, key=lambda probe: first[probe].served)
-            outcomes |= first | {probe: prober.run(probe) for probe in variations(good, port, Dice(port.number))}
-    return outcomes
+            outcomes |= first | {probe: prober.run(probe, case.address) for probe in variations(good, port, Dice(port.number))}
+        is_exposed = (case.host, case.tier) == (OLD_INNER, NEW_PUBLIC)
+        return _Original(outcomes, {probe: prober.run(probe, OLD_PUBLIC) for probe in outcomes if is_exposed})
 
 
-def _compare(case: Case, folder: Path, prober: Prober, counts: Counter[str]) -> list[str]:
+def _probe_result(result: Result, theirs: dict[Probe, Outcome], folder: Path, prober: Prober) -> dict[Probe, Outcome]:
+    """Leaves a port at the first client that waits in vain, because all would wait for brokers that the host cannot reach."""
+    ports = [port for _, port in result.binds]
+    command = [*result.host, os.environ["TIDEGATE"], "run", "-c", result.file]
+    ours: dict[Probe, Outcome] = {}
+    stalled: set[int] = set()
+    with _running(folder / f"{result.command}.log", result.address, ports, *command) if result.can_start else contextlib.nullcontext():
+        for probe, outcome in theirs.items():
+            if probe.port not in stalled:
+                ours[probe] = prober.run(probe, result.address)
+                if prober.has_timed_out and outcome.served:
+                    stalled.add(probe.port)
+    return ours
+
+
+def _differences(result: Result, original: _Original, folder: Path, prober: Prober) -> dict[str, list[str]]:
+    """Returns the failures by their kind."""
+    theirs = original.outcomes
+    ours = _probe_result(result, theirs, folder, prober)
+    public = original.public if result.address == NEW_PUBLIC else {}
+    describe = lambda probe, theirs: f"{probe}: original {theirs[probe]}, tidegate {ours[probe]}"
+    promised = [probe for probe in ours if not result.has_todo and probe.port not in result.left_out]
+    return {
+        "served wrongly": [describe(probe, theirs) for probe in ours if ours[probe].served > theirs[probe].served],
+        "opened to the public": [describe(probe, public) for probe in ours if public and ours[probe].served > public[probe].served],
+        "different without a TODO": [describe(probe, theirs) for probe in promised if ours[probe] != theirs[probe]],
+    }
+
+
+def _compare(case: Case, folder: Path, prober: Prober, new_host: list[str], counts: Counter[str]) -> list[str]:
     """Runs in `folder`, which has the files of the case. Returns the failures."""
-    theirs = _probe_original(case, folder, prober)
-    tidegate = os.environ["TIDEGATE"]
-    imported = subprocess.run([tidegate, "import", next(iter(case.files)), "--lists", "."], capture_output=True, text=True, check=False)
-    is_closed = "is commented out" in imported.stderr
-    ports = [int(port) for port in re.findall(r'(?m)^bind = ".*:(\d+)"', imported.stdout)]
-    if imported.returncode != (EXIT_REFUSED if is_closed or not ports else 0):
-        raise SetupError(f"import exits with {imported.returncode}: {imported.stderr}")
-    has_todo = "\n# TODO " in imported.stdout
-    counts.update({"without a TODO": not has_todo, "with a closed listener": is_closed, "probes": len(theirs)})
-    counts["served by the original"] += sum(bool(outcome.served) for outcome in theirs.values())
-    workers = "" if "\n[instance]" in imported.stdout else "[instance]\nworkers = 1\n"
-    (folder / "tidegate.toml").write_text(f'{imported.stdout}\n{workers}[admin]\nbind = "{PROXY_HOST}:19090"\n')
-    with _running(folder / "tidegate.log", ports, tidegate, "run", "-c", "tidegate.toml") if ports else contextlib.nullcontext():
-        ours = {probe: prober.run(probe) for probe in theirs}
-    describe = lambda probe: f"{probe}: original {theirs[probe]}, tidegate {ours[probe]}"
-    wrong = [f"served wrongly: {describe(probe)}" for probe in theirs if ours[probe].served > theirs[probe].served]
-    silent = [f"different without a TODO: {describe(probe)}" for probe in theirs if ours[probe] != theirs[probe] and not has_todo]
-    counts.update({"served wrongly": bool(wrong), "different without a TODO": bool(silent)})
-    return wrong or silent
+    original = _probe_original(case, folder, prober)
+    counts.update({"probes": len(original.outcomes), "served by the original": sum(bool(one.served) for one in original.outcomes.values())})
+    imported = results.imported(case)
+    converted = [imported] if imported.is_refused else [imported, results.initialised(case, new_host)]
+    counts["refused"] += imported.is_refused
+    failures: dict[str, list[str]] = {}
+    for result in converted:
+        found = _differences(result, original, folder, prober) | {"with a port that is not named": results.unnamed_ports(case, result)}
+        if result.command == "init":
+            found["without the gain"] = results.lost_gains(result)
+        failures |= {f"{kind} ({result.command})": texts for kind, texts in found.items()}
+    promising = [result for result in converted if not result.has_todo and not result.is_refused]
+    counts.update(f"without a TODO ({result.command})" for result in promising)
+    changes = {file: text for file, text in case.changes.items() if not imported.has_copied(file)}
+    if changes and promising:
+        counts["with a changed list"] += 1
+        for file, text in changes.items():
+            (folder / file).write_text(text)
+        original = _probe_original(case, folder, prober)
+        for result in promising:
+            found = _differences(result, original, folder, prober)
+            failures[f"different after a list has changed ({result.command})"] = found["different without a TODO"]
+    counts.update(kind for kind, texts in failures.items() if texts)
+    return [f"{kind}: {texts[0]}" for kind, texts in failures.items() if texts]
 
 
 def _cases(suite: str, seeds: list[int]) -> dict[str, Case]:
@@ -117,6 +163,11 @@ def _cases(suite: str, seeds: list[int]) -> dict[str, Case]:
 
 
 async def _run_suite(suite: str, seeds: list[int], root: Path) -> bool:
+    async with hosts.new_host(root) as new_host:
+        return await _run_cases(suite, seeds, root, new_host)
+
+
+async def _run_cases(suite: str, seeds: list[int], root: Path, new_host: list[str]) -> bool:
     certificates = root / "pki"
     certificates.mkdir()
     pki.make(certificates)
@@ -133,11 +184,12 @@ async def _run_suite(suite: str, seeds: list[int], root: Path) -> bool:
         own = Counter[str]()
         with contextlib.chdir(folder):
             try:
-                failures = _compare(case, folder, prober, own)
+                failures = _compare(case, folder, prober, new_host, own)
             except SetupError as error:
                 failures = [f"no result: {error}"]
                 own["without a result"] = 1
-        if suite == "emqx" and not (own["without a TODO"] and own["served by the original"]):
+        is_clean = own["without a TODO (import)"] and (own["without a TODO (init)"] or name == emqx.TIED_TO_HOST)
+        if suite == "emqx" and not (is_clean and own["served by the original"]):
             failures.append("has a TODO, or serves no client")
         counts.update(own)
         for failure in failures[:3]:
@@ -149,7 +201,7 @@ async def _run_suite(suite: str, seeds: list[int], root: Path) -> bool:
             shutil.rmtree(folder)
         # Lets a signal or the time limit end the run.
         await asyncio.sleep(0)
-    print(f"{suite}: {len(cases)} configurations; " + ", ".join(f"{count:d} {what}" for what, count in counts.items()))
+    print(f"{suite}: {len(cases)} configurations; " + ", ".join(f"{count:d} {what}" for what, count in sorted(counts.items())))
     return has_passed
 
 

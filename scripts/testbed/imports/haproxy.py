@@ -1,6 +1,6 @@
 """A grammar of haproxy.cfg. Most choices are common in real files; some are rare, and have no counterpart in tidegate."""
 
-from .case import CIPHER_LISTS, POOLS, PROXY_HOST, RANGES, SOURCES, Case, Dice, Port, broker_host
+from .case import CIPHER_LISTS, OLD_PUBLIC, POOLS, RANGES, SHARED_HOST, SOURCES, UNUSUAL_PORT, Case, Dice, Port, broker_host
 
 _CLIENT_ID = "req.payload(0,0),mqtt_field_value(connect,client_identifier)"
 _VERSIONS = (
@@ -22,7 +22,7 @@ def generate(seed: int) -> Case:
 class _Grammar:
     def __init__(self, dice: Dice) -> None:
         self.dice = dice
-        self.result = Case({"haproxy.cfg": ""}, [])
+        self.result = dice.empty_case("haproxy.cfg")
         self.backends: list[str] = []
         # Options for TLS versions in `global`, in `bind` and in a crt-list could together exclude all versions, which HAProxy refuses.
         self.versions = dice.maybe(20, *_VERSIONS)
@@ -47,6 +47,11 @@ class _Grammar:
         ]
         for index in range(1 + dice.chance(25)):
             lines += self.frontend(index, dice.pick("mqtt", "mqtt", "mqtt", "passthrough", "ws"))
+        if dice.chance(12):
+            lines += self.unusual_websocket()
+        if dice.chance(25):
+            lines += ["frontend site", "mode http", f"bind {OLD_PUBLIC}:80", "http-request return status 200"]
+            self.result.other_ports.append(80)
         is_header = lambda line: line.split()[0] in ("global", "defaults", "frontend", "listen", "backend")
         self.result.files["haproxy.cfg"] = "".join(f"{'' if is_header(line) else '    '}{line}\n" for line in lines + self.backends if line)
         return self.result
@@ -56,16 +61,30 @@ class _Grammar:
         self.result.files[name] = text
         return name
 
+    def address_list(self, entries: list[str]) -> str:
+        """The test for a file with these entries, which gets others later."""
+        name = self.file("# addresses" + self.dice.pick("\n", "\r\n").join(["", *entries, ""]))
+        self.result.changes[name] = "".join(f"{entry}\n" for entry in self.dice.sample(RANGES, self.dice.randint(1, 2)))
+        return f"src -f {name}"
+
+    def unusual_websocket(self) -> list[str]:
+        """MQTT over WebSocket that neither a path nor a port shows."""
+        dice = self.dice
+        self.result.ports.append(Port(2090, path="/mqtt"))
+        self.backends += ["backend browsers", "mode http", f"server s1 {broker_host(dice.choice(POOLS))}:{UNUSUAL_PORT}"]
+        route = dice.pick("default_backend browsers", "use_backend browsers if { hdr(Upgrade) -i websocket }")
+        return [f"frontend {dice.pick('mqtt_ws', 'apps')}", "mode http", f"bind {self.result.host}:2090", route]
+
     def source(self) -> str:
         dice = self.dice
         entries = dice.sample(RANGES, dice.randint(1, 2))
         if dice.chance(12):
-            entries.append(dice.pick("127.77.9.0/255.255.255.0", "2001:db8::/32", "::ffff:127.77.9.2", "::/0"))
+            entries.append(dice.pick("10.77.9.0/255.255.255.0", "2001:db8::/32", "::ffff:10.77.9.2", "::/0"))
         if dice.chance(25):
-            return f"src -f {self.file('# addresses' + dice.pick(chr(10), chr(13) + chr(10)).join(['', *entries, '']))}"
+            return self.address_list(entries)
         if dice.chance(1):
             self.result.environment["RANGE"] = dice.choice(RANGES)
-            return 'src "${RANGE-127.0.0.0/8}"'
+            return 'src "${RANGE-10.0.0.0/8}"'
         return f"src {' '.join(entries)}"
 
     def term(self, test: str, lines: list[str]) -> str:
@@ -118,7 +137,7 @@ class _Grammar:
         first_has_tls = dice.chance(50)
         for number in range(1 + dice.chance(20)):
             port, has_tls = 2000 + 10 * index + number, kind != "passthrough" and first_has_tls != bool(number)
-            bind = f"bind {PROXY_HOST}:{port} {'accept-proxy ' * accepts}"
+            bind = f"bind {self.result.host}:{port} {'accept-proxy ' * accepts}"
             if has_tls and dice.chance(4):
                 self.result.environment["MUTUAL"] = "1"
                 lines += [
@@ -154,6 +173,10 @@ class _Grammar:
                 action = dice.pick(accept, reject, reject)
                 lines.append(f"{stage} {action} {self.by_address(lines)}")
                 lines.append(f"{stage} {reject}" if action == accept and dice.chance(40) else "")
+            if dice.chance(4):
+                # A rule for one address, before a feed that may come to have it, or to lose it.
+                lines.append(f"{stage} {dice.pick(accept, reject)} if {{ src {dice.choice(SOURCES)} }}")
+                lines.append(f"{stage} {reject} if {{ {self.address_list([dice.choice(RANGES)])} }}")
             if stage == limit_stage:
                 self.limit(lines, stage)
 
@@ -168,7 +191,7 @@ class _Grammar:
             lines += ["tcp-request inspect-delay 3s", "tcp-request content reject unless { req.payload(0,0),mqtt_is_valid }"]
             if dice.chance(30):
                 test = self.term(f"{_CLIENT_ID} {dice.pick('-m beg test-', '-m str Admin', '-m sub est', '-m str -i admin')}", lines)
-                lines.append(f"tcp-request content reject if {test} {dice.maybe(15, '!{ src 127.77.9.1 }')}")
+                lines.append(f"tcp-request content reject if {test} {dice.maybe(15, '!{ src 10.77.9.1 }')}")
         elif dice.chance(8):
             lines.append(
                 "tcp-request content reject " + dice.pick("unless { ssl_c_used }", "unless { ssl_fc }", "if { ssl_c_s_dn(CN) near }")
@@ -177,8 +200,8 @@ class _Grammar:
     def limit(self, lines: list[str], stage: str) -> None:
         dice = self.dice
         lines.append("stick-table type ip size 1k expire 1m store conn_cur")
-        track = f"{stage} track-sc0 src {dice.maybe(20, 'unless { src 127.77.9.1 }')}"
-        compare = f"{dice.pick('gt', 'ge')} {dice.randint(3, 4)} }} {dice.maybe(15, '!{ src 127.77.8.1 }')}"
+        track = f"{stage} track-sc0 src {dice.maybe(20, 'unless { src 10.77.9.1 }')}"
+        compare = f"{dice.pick('gt', 'ge')} {dice.randint(3, 4)} }} {dice.maybe(15, '!{ src 10.77.8.1 }')}"
         if dice.chance(30):
             lines += [f"{stage} reject if {{ src_conn_cur {compare}", track]
         else:
@@ -194,6 +217,9 @@ class _Grammar:
                 return True
             more = dice.maybe(50, "{ hdr(Upgrade) -i websocket }", "{ hdr(Upgrade) -i websocket }", "{ ssl_fc }", "{ hdr(host) a.example }")
             lines.append(f"use_backend {self.backend(kind)} if {test} {more}")
+            return False
+        if dice.chance(5):
+            lines += [f"use_backend {self.backend(kind)} if {{ {self.source()} }}" for _ in range(dice.randint(1, 2))]
             return False
         fetch = "req.ssl_sni" if kind == "passthrough" else "ssl_fc_sni"
         for _ in range(dice.randint(0, 3) if kind == "passthrough" else dice.choice((0, 0, 1, 2))):
@@ -221,9 +247,12 @@ class _Grammar:
 
     def servers(self, kind: str) -> list[str]:
         dice = self.dice
-        lines = [dice.maybe(60, "balance leastconn", "balance roundrobin", "balance source")]
+        lines = [dice.maybe(60, "balance leastconn", "balance roundrobin", "balance static-rr", "balance source")]
         header = dice.maybe(30, "send-proxy", "send-proxy-v2")
-        port, options = {"mqtt": 1883, "passthrough": 8883, "ws": 8083}[kind], [dice.maybe(50, "check", "check inter 5s rise 1")]
+        port, options = (
+            {"mqtt": 1883, "passthrough": 8883, "ws": 8083}[kind],
+            [dice.maybe(50, "check", "check inter 5s rise 1", "check inter 500ms")],
+        )
         if kind == "mqtt" and dice.chance(12):
             port = 8883
             options.append(dice.pick("ssl verify none", "ssl ca-file ca.crt verifyhost a.example", "ssl ca-file ca.crt sni str(a.example)"))
@@ -231,8 +260,12 @@ class _Grammar:
             inherited = dice.pick("send-proxy", "send-proxy-v2")
             lines.append(f"default-server {inherited} maxconn 50")
             options.append("" if header == inherited else f"no-{inherited}")
-        pool = dice.choice(POOLS)
+        pool, is_local = dice.choice(POOLS), dice.chance(5)
+        if port == 1883 and dice.chance(6):
+            host = broker_host(pool, SHARED_HOST, expects_header=bool(header))
+            nodes = (f"server s1 {host}:1883 backup", f"server s2 {host}:1884")
+            return lines + [" ".join(filter(None, [node, *options, header])) for node in nodes]
         for number in range(1, dice.randint(2, 3)):
-            host = broker_host(pool, number, expects_header=bool(header))
+            host = broker_host(pool, number, expects_header=bool(header), is_local=is_local)
             lines.append(" ".join(filter(None, [f"server s{number} {host}:{port}", *options, header, dice.maybe(10, "weight 2")])))
         return [*lines, dice.maybe(5, "default-server backup send-proxy")]

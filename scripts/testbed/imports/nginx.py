@@ -1,6 +1,6 @@
 """A grammar of nginx.conf. Most choices are common in real files; some are rare, and have no counterpart in tidegate."""
 
-from .case import CIPHER_LISTS, POOLS, PROXY_HOST, RANGES, SOURCES, Case, Dice, Port, broker_host
+from .case import CIPHER_LISTS, OLD_PUBLIC, POOLS, RANGES, SHARED_HOST, SOURCES, UNUSUAL_PORT, WILDCARD, Case, Dice, Port, broker_host
 
 UPGRADE = ("proxy_http_version 1.1;", "proxy_set_header Upgrade $http_upgrade;", 'proxy_set_header Connection "upgrade";')
 
@@ -20,7 +20,7 @@ def block(head: str, *lines: str) -> str:
 class _Grammar:
     def __init__(self, dice: Dice) -> None:
         self.dice = dice
-        self.result = Case({"nginx.conf": ""}, [])
+        self.result = dice.empty_case("nginx.conf")
         self.definitions: list[str] = []
 
     def case(self) -> Case:
@@ -30,8 +30,21 @@ class _Grammar:
         inherited = [*HTTP_BASICS] if is_http else []
         inherited += self.rules(20) + [dice.maybe(10, f"ssl_ciphers {dice.choice(CIPHER_LISTS)};")]
         outer = block("http" if is_http else "stream", *inherited, *self.definitions, *self.included(servers))
-        self.result.files["nginx.conf"] = f"events {{ worker_connections 200; }}\n{outer}\n"
+        web = "" if is_http else self.web_servers()
+        self.result.files["nginx.conf"] = f"events {{ worker_connections 200; }}\n{outer}\n{web}\n"
         return self.result
+
+    def web_servers(self) -> str:
+        """A web site at the public address, and MQTT over WebSocket that neither a path nor a port shows."""
+        servers = []
+        if self.dice.chance(30):
+            servers.append(block("server", f"listen {OLD_PUBLIC}:80;", "return 200;"))
+            self.result.other_ports.append(80)
+        if self.dice.chance(6):
+            location = block("location /", f"proxy_pass http://{broker_host(1)}:{UNUSUAL_PORT};", *UPGRADE)
+            servers.append(block("server", f"listen {self.result.host}:2090;", location))
+            self.result.ports.append(Port(2090, path="/mqtt"))
+        return block("http", *HTTP_BASICS, *servers) if servers else ""
 
     def included(self, lines: list[str]) -> list[str]:
         """The lines, or an include that stands for them."""
@@ -53,7 +66,7 @@ class _Grammar:
         dice = self.dice
         if not dice.chance(percent):
             return []
-        addresses = [*RANGES, "127.77.009.002", "2001:db8::/32"]
+        addresses = [*RANGES, "10.77.009.002", "2001:db8::/32"]
         rules = [f"{dice.pick('allow', 'deny')} {dice.choice(addresses)};" for _ in range(dice.randint(1, 4))]
         return self.included([*rules, dice.maybe(60, "deny all;", "deny all;", "allow all;")])
 
@@ -76,9 +89,11 @@ class _Grammar:
         """`listen`, with the balancers in front and the limits."""
         dice = self.dice
         has_header, is_limited = dice.chance(10), dice.chance(15)
-        lines = [
-            f"listen {PROXY_HOST}:{port}{' ssl' * has_tls}{' proxy_protocol' * has_header}{dice.maybe(10, ' so_keepalive=on', ' backlog=100')};"
-        ]
+        has_both_families = self.result.host == WILDCARD and "path" not in facts and not has_header and dice.chance(25)
+        address = f"[::]:{port} ipv6only=off" if has_both_families else f"{self.result.host}:{port}"
+        lines = [f"listen {address}{' ssl' * has_tls}{' proxy_protocol' * has_header}{dice.maybe(10, ' so_keepalive=on', ' backlog=100')};"]
+        if has_both_families:
+            lines.append(dice.maybe(70, "allow ::1; deny ::/0;", "deny ::/8;", "deny 2001:db8::/32;"))
         if has_header and dice.chance(70):
             lines += [f"set_real_ip_from {dice.pick(SOURCES[0], '0.0.0.0/0')};", "real_ip_header proxy_protocol;" * ("path" in facts)]
         if is_limited:
@@ -90,7 +105,12 @@ class _Grammar:
     def upstream(self, port: int, expects_header: bool = False) -> str:
         dice = self.dice
         pool, name = dice.choice(POOLS), f"u{len(self.definitions)}"
-        first, second = (f"{broker_host(pool, number, expects_header=expects_header)}:{port}" for number in (1, 2))
+        if port == 1883 and dice.chance(5):
+            host = broker_host(pool, SHARED_HOST, expects_header=expects_header)
+            self.definitions.append(block(f"upstream {name}", f"server {host}:1883 backup;", f"server {host}:1884;"))
+            return name
+        is_local = dice.chance(5)
+        first, second = (f"{broker_host(pool, number, expects_header=expects_header, is_local=is_local)}:{port}" for number in (1, 2))
         if dice.chance(25):
             return first
         servers = [
@@ -152,5 +172,5 @@ class _Grammar:
         if not has_tls or not dice.chance(20):
             return first
         own = [line.replace("server.", "second.") for line in lines[1:]] if dice.chance(50) else self.tls("second") + self.rules(30)
-        second = block("server", f"listen {PROXY_HOST}:{2000 + index} ssl;", *own, "server_name b.example;", location)
+        second = block("server", f"listen {self.result.host}:{2000 + index} ssl;", *own, "server_name b.example;", location)
         return f"{first}\n{second}"

@@ -11,7 +11,7 @@ from pathlib import Path
 from .. import mqtt
 from . import pki
 from .brokers import CONNACK, Brokers, receive, receive_head
-from .case import PROXY_HOST, SERVER_NAMES, SOURCES, Dice, Port
+from .case import SERVER_NAMES, SOURCES, Dice, Port
 
 REFUSED = "refused"
 
@@ -94,23 +94,27 @@ def _context(folder: Path, handshake: str, certificate: str | None) -> ssl.SSLCo
 class Prober:
     def __init__(self, folder: Path, brokers: Brokers) -> None:
         self._folder, self._brokers = folder, brokers
+        # Whether the last probe got no answer.
+        self.has_timed_out = False
 
-    def run(self, probe: Probe) -> Outcome:
-        descriptions = []
+    def run(self, probe: Probe, host: str) -> Outcome:
+        descriptions, self.has_timed_out = [], False
         with contextlib.ExitStack() as stack:
             for _ in range(probe.count):
-                with contextlib.suppress(OSError):
-                    descriptions.append(stack.enter_context(self._session(probe)))
+                try:
+                    descriptions.append(stack.enter_context(self._session(probe, host)))
+                except OSError as error:
+                    self.has_timed_out = isinstance(error, TimeoutError)
         return Outcome(len(descriptions), descriptions[0] if descriptions else REFUSED)
 
     @contextlib.contextmanager
-    def _session(self, probe: Probe) -> Iterator[str]:
+    def _session(self, probe: Probe, host: str) -> Iterator[str]:
         """Raises OSError if the client is not served."""
         with contextlib.ExitStack() as stack:
-            connection = stack.enter_context(socket.create_connection((PROXY_HOST, probe.port), TIMEOUT_S, (probe.source, 0)))
+            connection = stack.enter_context(socket.create_connection((host, probe.port), TIMEOUT_S, (probe.source, 0)))
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if probe.claims:
-                connection.sendall(f"PROXY TCP4 {probe.claims} {PROXY_HOST} 1000 {probe.port}\r\n".encode())
+                connection.sendall(f"PROXY TCP4 {probe.claims} {host} 1000 {probe.port}\r\n".encode())
             if probe.tls:
                 context = _context(self._folder, probe.tls, probe.certificate)
                 connection = stack.enter_context(context.wrap_socket(connection, server_hostname=probe.server_name))
