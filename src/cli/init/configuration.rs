@@ -28,12 +28,14 @@ health.fall = 2
 /// `goodbye.except` is only described: a `[goodbye]` table here would take the pool's later keys.
 const EMQX: &str = r#"health.probe = "http" # asks port 18083 whether a node wants new clients
 # Open-source EMQX before 5.9 logs a warning for that, hourly. health.path = "/status" avoids it.
-on_down = "keep" # EMQX lets the clients of a dead host in nowhere for two minutes
+on_down = "keep" # when a host dies, the other EMQX nodes refuse its clients for two minutes
 
-# tidegate holds the will of a client that it moves. Two setups need care (docs/emqx.md):
+# tidegate holds the will of a client that it moves. Three setups need care (docs/guide/5-emqx.md):
 # - With durable_sessions.enable = true, EMQX before 5.9 loses messages in a hold. Turn holds off.
 # - A presence webhook can get client.disconnected after the next client.connected, and show a
 #   connected device as offline. Let it compare their timestamps, or turn holds off.
+# - A command with a message expiry can reach a held device after it has expired. If that can do
+#   harm, turn holds off for those devices.
 # To turn holds off, make this the first line of the file: goodbye.except = [{ client_id = "*" }]
 
 # docs/guide/5-emqx.md explains the settings below. Uncomment them in the files of all instances.
