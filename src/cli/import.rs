@@ -96,7 +96,7 @@ pub(super) fn accepted(
     problems.extend(left_out_ports(&imported));
     problems.extend(checked.err().map(|errors| errors.to_string()));
     print_line(imported.text.trim_end())?;
-    problems.push("nothing was written, and the import is printed instead; correct these points in a copy of the source, or run the command where its files are (docs/haproxy.md#read-the-result)".to_owned());
+    problems.push("nothing was written, and the import is printed instead; correct these points in a copy of the source, or run the command where its files are, with sudo if only root can read one (docs/haproxy.md#read-the-result)".to_owned());
     Err(CliError::Refused(problems))
 }
 

@@ -271,6 +271,7 @@ fn after_an_error_no_directory_is_left() {
         ("--from none.cfg", "none.cfg: No such file"),
         ("--from plain.cfg --from notes.txt", "notes.txt: not recognised"),
         ("--from tls.cfg", "cannot read gone.pem"),
+        ("--from tls.cfg", "with sudo if only root can read one"),
         ("--from plain.cfg --brokers emqx:1883", "cannot be used with"),
         ("--from plain.cfg --secrets-only", "cannot be used with"),
         ("--from plain.cfg --tier a,a", "a is named twice"),

@@ -42,6 +42,8 @@ class ImportLab:
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         await run("ip", "address", "add", "10.0.0.1/16", "dev", "lo")
+        # The page's single client runs on a host that the access rules allow.
+        await run("ip", "route", "add", "local", INSTANCES["lb-1"], "dev", "lo", "src", DEVICE_ADDRESS)
         async with self._cleanup:
             self._cleanup.callback(self._cluster.kill)
             await self._cluster.start()
