@@ -2,7 +2,7 @@
 //! brokers.
 
 use crate::manual_broker::any;
-use crate::rig::get;
+use crate::rig::{get, metric};
 use crate::running::{RunningBinary, free_port};
 use crate::support::certs::Folder;
 use crate::support::packet::{Connect, Version, connack, publish};
@@ -84,6 +84,7 @@ struct Site {
     running: RunningBinary,
     file: PathBuf,
     listener: SocketAddr,
+    admin: SocketAddr,
     broker: TcpListener,
     path: (Transport, Transport),
     _folder: Folder,
@@ -107,7 +108,7 @@ impl Site {
         let running = RunningBinary::start(&file);
         wait::until("it listens", || std::net::TcpStream::connect(admin).is_ok()).await;
         wait::until_async("it is ready", async || get(admin, "/readyz").await.0 == 200).await;
-        Self { running, file, listener, broker, path, _folder: folder }
+        Self { running, file, listener, admin, broker, path, _folder: folder }
     }
 
     /// Returns a client that has sent `first`, and the broker's end of its connection.
@@ -243,6 +244,35 @@ async fn a_full_read_does_not_wait_for_the_rest_of_its_last_packet() {
     client.expect(&[packet.as_slice(), begun]).await;
     broker.send(&[rest, b"\xd0\0"].concat()).await;
     client.expect(&[rest, b"\xd0\0"]).await;
+}
+
+#[tokio::test]
+async fn a_peer_that_does_not_read_takes_the_buffer_of_one_read_whatever_the_size_of_its_packets() {
+    /// The headers of three masked frames.
+    const HEADERS_BYTES: usize = 3 * 8;
+    for path in PATHS {
+        let site = Site::start(path).await;
+        let held = async || metric(site.admin, "tidegate_buffers_held_bytes").await;
+        for payload_bytes in [17_000, 21_000, 26_000, 30_000, 32_000] {
+            let (client, broker) = site.join(Version::V311).await;
+            let (mut sender, slow) =
+                if path.0 == Transport::Ws { (broker, client) } else { (client, broker) };
+            let packets = publish(Version::V311, "a", &vec![b'x'; payload_bytes], 0, 0).repeat(50);
+            let flood = async {
+                loop {
+                    sender.send(&packets).await;
+                }
+            };
+            let bytes = tokio::select! {
+                bytes = wait::for_value("buffered bytes", held, |bytes| *bytes > 0.0) => bytes,
+                () = flood => unreachable!(),
+            };
+            let bytes_max = f64::from(u32::try_from(READ_BYTES + HEADERS_BYTES).unwrap());
+            assert!(bytes <= bytes_max, "{bytes} for {payload_bytes} on {path:?}");
+            drop((sender, slow));
+            wait::for_value("no buffered bytes", held, |bytes| *bytes == 0.0).await;
+        }
+    }
 }
 
 #[tokio::test]

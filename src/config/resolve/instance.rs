@@ -240,8 +240,8 @@ pub(super) fn limits(table: &ConfigTable<'_>) -> LimitSettings {
         "buffers_max",
         size(64 << 10..=64 << 30).or(default.buffers_max),
         "Memory for data that slow clients and brokers have not read yet, over all connections. One connection buffers at most 32 KiB per \
-         side, and up to 1 MiB in a fast bulk transfer. Over the limit, the connections that have been slow for longest are closed \
-         (\"slow_consumer\").",
+         side, plus one TLS record and the headers of WebSocket frames, and up to 1 MiB in a fast bulk transfer. Over the limit, the \
+         connections that have been slow for longest are closed (\"slow_consumer\").",
     );
     let memory = table.key(
         "memory",

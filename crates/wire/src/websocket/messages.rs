@@ -45,10 +45,17 @@ impl MessageWriter {
         self.position
     }
 
-    /// The number of bytes that wait for the next write, at most [`ReadBuffers::READ_BYTES`].
+    /// The number of bytes that wait for the next write, less than [`ReadBuffers::READ_BYTES`].
     #[inline]
     pub fn carried(&self) -> usize {
         self.carry.as_ref().map_or(0, |carry| carry.0.len())
+    }
+
+    /// The size of the next read. The carried bytes count as a part of it, because a slow peer may
+    /// take none of the two. The rest of their packet always fits.
+    #[inline]
+    pub fn read_bytes(&self) -> usize {
+        ReadBuffers::READ_BYTES - self.carried()
     }
 
     /// Returns the messages for one read. A single packet, or the middle of a large one, is framed

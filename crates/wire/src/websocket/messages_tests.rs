@@ -172,6 +172,19 @@ proptest! {
     }
 
     #[test]
+    fn what_is_written_and_carried_together_never_exceeds_a_read(packets in packets()) {
+        let stream = packets.concat();
+        let mut unread = stream.as_slice();
+        let mut sink = Sink::new(Framer::begin(), false);
+        while !unread.is_empty() {
+            let read = unread.split_off(..sink.writer.read_bytes().min(unread.len())).unwrap();
+            prop_assert!(!read.is_empty());
+            let written = sink.write(read, SourceBacklog::Waiting).concat();
+            prop_assert!(written.len() + sink.writer.carried() <= READ_BYTES);
+        }
+    }
+
+    #[test]
     fn any_bytes_come_out_unchanged(
         reads in vec((vec(prop_oneof![0..4_u8, any::<u8>()], 1..40), any::<bool>()), 1..8),
         is_tracked: bool, is_masked: bool,

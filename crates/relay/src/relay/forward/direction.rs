@@ -398,8 +398,11 @@ impl Direction {
     }
 
     /// The size of the next read. Packet limits, the gate and the limit of unsent WebSocket frames
-    /// rely on the usual size.
+    /// rely on the usual size at most.
     fn read_bytes(&mut self, path: RelayPath, sink: &Stream, env: &mut ForwardEnv<'_>) -> usize {
+        if let Some(framing) = sink.framing() {
+            return framing.read_bytes();
+        }
         // Check these before every read: a gate or small buffers may have come since the sink
         // reported its room.
         if env.gate.is_some() || self.buffers.are_small() {
@@ -408,7 +411,6 @@ impl Direction {
         self.bulk.read_bytes(|| {
             let context = &env.guard.context;
             let may_be_large = !std::mem::replace(&mut env.has_asked_room, true)
-                && sink.framing().is_none()
                 && (path == RelayPath::ToClient || env.packets.is_none())
                 && context.registry.buffers().allows_large_reads();
             if may_be_large { sink.room(context.settings.socket_buffer) } else { 0 }

@@ -165,6 +165,12 @@ impl Framing {
         self.messages.carried()
     }
 
+    /// The size of the next read of the other side, see [`MessageWriter::read_bytes`].
+    #[inline]
+    pub(crate) fn read_bytes(&self) -> usize {
+        self.messages.read_bytes()
+    }
+
     /// Limit for a peer that sends but does not read: the messages of one read, and a read's worth
     /// of answers to pings. Frames make the smallest packets twice as long, and four times as long
     /// with masks.

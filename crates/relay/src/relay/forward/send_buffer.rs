@@ -35,7 +35,11 @@ impl SendBuffer {
     /// Adds bytes to send last. Not after a pipe, because its content is unknown.
     pub(crate) fn append(&mut self, more: Vec<u8>) {
         match self.0.as_deref_mut() {
-            Some(Storage::Rest { bytes, .. }) => bytes.extend_from_slice(&more),
+            Some(Storage::Rest { bytes, .. }) => {
+                // Otherwise a pong of a few bytes would double the buffer of a slow peer.
+                bytes.reserve_exact(more.len());
+                bytes.extend_from_slice(&more);
+            }
             Some(Storage::Pipe(_)) | None => *self = Self::starting_with(more),
         }
     }
@@ -157,6 +161,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let far = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         (Socket::standalone(listener.accept().unwrap().0), far)
+    }
+
+    #[test]
+    fn a_control_frame_adds_only_its_own_bytes_to_the_memory_of_a_slow_peer() {
+        let mut buffer = SendBuffer::starting_with(vec![0; 30_000]);
+        buffer.append(b"\x8a\0".to_vec());
+        assert_eq!(buffer.held(), 30_002);
     }
 
     #[test]

@@ -23,6 +23,10 @@ use tidegate_wire::buffers::{Payload, ReadBuffers, with_scratch};
 use tidegate_wire::websocket::{CloseCode, SourceBacklog};
 use tokio::time::Instant;
 
+/// The smallest read with TLS. A record yields nothing before its end, so smaller reads would save
+/// no memory, and could take thousands of system calls for one record.
+const TLS_READ_BYTES_MIN: usize = 4 * 1024;
+
 #[derive(Debug)]
 pub(crate) struct Stream {
     socket: Socket,
@@ -121,15 +125,15 @@ impl Stream {
         self.poll_read_at_most(inbound, ReadBuffers::READ_BYTES)
     }
 
-    /// `bytes_max` is [`ReadBuffers::LARGE_READ_BYTES`] at most. Frames are always read in the
-    /// usual size.
+    /// `bytes_max` is [`ReadBuffers::LARGE_READ_BYTES`] at most. Frames are read in the usual size
+    /// at most.
     pub(crate) fn poll_read_at_most<'s>(
         &mut self,
         inbound: &'s mut ReadBuffers,
         bytes_max: usize,
     ) -> Poll<io::Result<ReadOutcome<'s>>> {
         if self.framing().is_some() {
-            return self.poll_read_frames(inbound);
+            return self.poll_read_frames(inbound, bytes_max.min(ReadBuffers::READ_BYTES));
         }
         Poll::Ready(Ok(match ready!(self.poll_open(inbound, bytes_max))? {
             RawRead::Bytes(length) => ReadOutcome::Data(inbound.payload(0..length)),
@@ -141,6 +145,7 @@ impl Stream {
     fn poll_read_frames<'s>(
         &mut self,
         inbound: &'s mut ReadBuffers,
+        bytes_max: usize,
     ) -> Poll<io::Result<ReadOutcome<'s>>> {
         match self.transport.framing().map(Framing::take_end) {
             None | Some(FramingEnd::No) => {}
@@ -160,7 +165,7 @@ impl Stream {
         if self.framing().is_some_and(|framing| self.out.unsent() > framing.unsent_bytes_max()) {
             ready!(self.out.poll_flush(&self.socket))?;
         }
-        let length = match ready!(self.poll_open(inbound, ReadBuffers::READ_BYTES))? {
+        let length = match ready!(self.poll_open(inbound, bytes_max))? {
             RawRead::Bytes(length) => length,
             RawRead::Nothing => return Poll::Ready(Ok(ReadOutcome::Nothing)),
             RawRead::End => return Poll::Ready(Ok(ReadOutcome::End)),
@@ -223,6 +228,7 @@ impl Stream {
         if let Some(error) = tls.take_failure() {
             return Poll::Ready(Err(error.into()));
         }
+        let bytes_max = bytes_max.max(TLS_READ_BYTES_MIN);
         let length = ready!(socket.poll_read(&mut tls.read_buffer(inbound)[..bytes_max]))?;
         if length == 0 {
             // Without `close_notify`: many MQTT clients just close the socket.
