@@ -153,18 +153,30 @@ impl<'a> DrainWait<'a> {
         count.parse().ok().filter(|count| *count > 0)
     }
 
+    /// The count alone does not show every old process: it leaves out the ports on which the
+    /// instance no longer listens.
+    fn warn_of_old_process(&self) {
+        let is_unreachable = || {
+            let status = self.client.status().ok().and_then(|status| status.view().ok());
+            status.is_some_and(|status| status.old_process_unreachable)
+        };
+        let finding = match self.clients_out_of_reach() {
+            Some(count) => format!("has {}, perhaps on this broker", counted(count, "client")),
+            None if is_unreachable() => "still runs, and may have clients on this broker".into(),
+            None => return,
+        };
+        eprint_line(&format!(
+            "warning: the old process of an upgrade {finding}: without [cluster], no command reaches it, so end it with SIGTERM \
+             before you stop the broker"
+        ));
+    }
+
     /// Prints what the operator should know before the broker is stopped.
     fn conclude(&mut self, endpoint: &str, is_json: bool) -> anyhow::Result<()> {
         let members = self.client.members()?.view()?;
         warn_of_absent(&members);
         require_none_lost_elsewhere(&self.client, &members)?;
-        if let Some(count) = self.clients_out_of_reach() {
-            let clients = counted(count, "client");
-            eprint_line(&format!(
-                "warning: the old process of an upgrade has {clients}, perhaps on this broker: without [cluster], no command reaches it, \
-                 so end it with SIGTERM before you stop the broker"
-            ));
-        }
+        self.warn_of_old_process();
         if self.request.is_none() {
             return Ok(());
         }

@@ -75,7 +75,9 @@ impl OldProcesses {
             // The first record of the old process is on its way, and makes the read needless.
             sleep(READ_INTERVAL).await;
         }
-        while wills.has_predecessor() && phase.borrow().is_ready() {
+        // The link leads only to the last old process. Older ones outlive it if it gets a signal.
+        let has_others = || self.last_read.lock().of_others(self.own_connections()) > 0;
+        while (wills.has_predecessor() || has_others()) && phase.borrow().is_ready() {
             let began = Instant::now();
             let read = match self.published() {
                 Some(_) => Ok(SocketCount::default()),

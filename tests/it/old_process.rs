@@ -3,11 +3,12 @@
 
 use crate::cluster::Tier;
 use crate::planned_close::without_cluster;
-use crate::running::RunningBinary;
+use crate::running::{RunningBinary, free_port};
 use crate::support::client::Client;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
+use rustix::process::Signal;
 use std::time::Duration;
 
 async fn broker() -> FakeBroker {
@@ -31,9 +32,14 @@ async fn start(brokers: &[&FakeBroker], edit: impl FnOnce(&mut String)) -> Tier 
 /// Starts the process with this number. It renames the listener, so that no connection can move to
 /// it, as with TLS.
 async fn upgrade(tier: &Tier, number: usize) -> RunningBinary {
+    upgrade_with(tier, number, |_| {}).await
+}
+
+async fn upgrade_with(tier: &Tier, number: usize, edit: impl FnOnce(&mut String)) -> RunningBinary {
     let folder = tier.folder().path();
     let file = folder.join("lb-0.toml");
-    let text = std::fs::read_to_string(&file).unwrap();
+    let mut text = std::fs::read_to_string(&file).unwrap();
+    edit(&mut text);
     let former = format!("listener-{}", number - 1);
     std::fs::write(&file, text.replace(&former, &format!("listener-{number}"))).unwrap();
     let process = RunningBinary::start_with_log(&file, &folder.join(format!("{number}.log")));
@@ -92,9 +98,46 @@ async fn empty_without_a_cluster_warns_of_the_clients_of_an_old_process() {
     let _new = upgrade(&tier, 1).await;
     tier.wait_eligible(0, 2).await;
     wait_counted(&tier, 0, 2).await;
+    assert_empty_warns(&tier, &emptied, "has 2 clients").await;
+}
+
+async fn assert_empty_warns(tier: &Tier, emptied: &FakeBroker, finding: &str) {
     let output = tier.output(0, &["empty", &emptied.addr().to_string()]).await;
     let warnings = String::from_utf8_lossy(&output.stderr);
-    assert!(warnings.contains("the old process of an upgrade has 2 clients"), "{output:?}");
+    assert!(warnings.contains(&format!("the old process of an upgrade {finding}")), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_warns_of_an_old_process_whose_clients_are_on_a_former_port() {
+    let (emptied, other) = (broker().await, broker().await);
+    let tier = start(&[&emptied, &other], without_cluster).await;
+    let _clients = connect(&tier, &["a", "b"]).await;
+    let move_listener = |text: &mut String| {
+        let listener = &text[text.find("[[listeners]]").unwrap()..];
+        let bind = listener.lines().find(|line| line.starts_with("bind")).unwrap();
+        *text = text.replace(bind, &format!("bind = '{}'", free_port()));
+    };
+    let _new = upgrade_with(&tier, 1, move_listener).await;
+    tier.wait_eligible(0, 2).await;
+    assert_empty_warns(&tier, &emptied, "still runs").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_warns_of_an_old_process_that_has_outlived_its_successor() {
+    let (emptied, other) = (broker().await, broker().await);
+    let tier = start(&[&emptied, &other], without_cluster).await;
+    let mut clients = connect(&tier, &["a", "b", "c"]).await;
+    let mut second = upgrade(&tier, 1).await;
+    wait_counted(&tier, 0, 3).await;
+    let _third = upgrade(&tier, 2).await;
+    tier.wait_eligible(0, 2).await;
+    wait_counted(&tier, 0, 3).await;
+    second.signal(Signal::TERM);
+    second.wait_ended().await;
+    // Only a count from after that end can show this.
+    clients.pop();
+    wait_counted(&tier, 0, 2).await;
+    assert_empty_warns(&tier, &emptied, "has 2 clients").await;
 }
 
 /// The old process has no connection left once it has closed its clients, because they have no

@@ -65,6 +65,10 @@ pub struct StatusView {
     /// Another instance of the tier uses the same name, so the other members count only one of the
     /// two.
     pub name_taken: bool,
+    /// The old process of an upgrade still runs, and no command reaches it, because it is no
+    /// member of the tier.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub old_process_unreachable: bool,
     /// The jobs of this instance that close connections.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub closing: Vec<JobView>,

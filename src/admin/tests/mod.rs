@@ -97,6 +97,7 @@ impl AdminBackend for FakeBackend {
             config_file_differs: false,
             short_of_memory: false,
             name_taken: false,
+            old_process_unreachable: false,
             closing: self.closing().jobs,
         }
     }
