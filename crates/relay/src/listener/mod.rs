@@ -25,7 +25,7 @@ pub use access::access_list::{
     AccessList, AddressLists, BannedAddresses, ListCollector, ListError, ListFiles, ListKind,
     read_list,
 };
-pub use access::address_list::InvalidLines;
+pub use access::address_list::{InvalidLines, InvalidList};
 pub use access::address_set::AddressSet;
 pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 pub use dispatch::Contexts;

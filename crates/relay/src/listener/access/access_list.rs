@@ -4,7 +4,7 @@
 //! in front has sent it.
 
 use crate::listener::AddressSet;
-use crate::listener::access::address_list::{self, InvalidLines};
+use crate::listener::access::address_list::{self, InvalidList};
 use arc_swap::ArcSwap;
 use std::io;
 use std::net::IpAddr;
@@ -93,13 +93,13 @@ pub enum ListError {
         /// The system's error.
         source: io::Error,
     },
-    /// Some lines are neither an address nor a range.
+    /// Some lines are neither an address nor a range, or there are too many.
     #[error("{}: {mistakes}", path.display())]
     Entries {
         /// The file.
         path: PathBuf,
-        /// The invalid lines.
-        mistakes: InvalidLines,
+        /// What is wrong with the lines.
+        mistakes: InvalidList,
     },
     /// An `only_file` has no entry. That is what a failed download leaves, and it would lock out
     /// every client.

@@ -6,13 +6,29 @@
 use crate::listener::AddressSet;
 use std::fmt;
 use tidegate_runtime::encoding;
-use tidegate_wire::network::{InvalidNetwork, Network};
+use tidegate_wire::network::{InvalidNetwork, Network, NetworkBounds};
+
+/// The most IPv6 entries in a list: as many lines of 16 bytes as fit into the largest file. Reading
+/// one takes up to 32 bytes, so a file full of `::1` would take half a gigabyte, and twice that
+/// while its vector grows. The size of the file is limit enough for IPv4.
+const IPV6_ENTRIES_MAX: usize = 1 << 22;
 
 /// Number of invalid lines that an error lists. The others are only counted.
 const LISTED_MAX: usize = 5;
 
 /// Longest line that an error shows.
 const SHOWN_BYTES_MAX: usize = 40;
+
+/// Why the text of a list cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidList {
+    /// Some lines are neither an address nor a range.
+    #[error(transparent)]
+    Lines(InvalidLines),
+    /// The list would take too much memory.
+    #[error("has more than {IPV6_ENTRIES_MAX} IPv6 entries; remove repeated ones, or write ranges")]
+    TooLong,
+}
 
 /// The invalid lines of a list, for an error on one line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,7 +66,7 @@ impl fmt::Display for InvalidLines {
 impl std::error::Error for InvalidLines {}
 
 /// Parses a list. One invalid line rejects the whole list, because it may be the one that matters.
-pub(super) fn parse(text: &str) -> Result<AddressSet, InvalidLines> {
+pub(super) fn parse(text: &str) -> Result<AddressSet, InvalidList> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut invalid = InvalidLines::default();
     let entries = encoding::lines(text).zip(1..).filter_map(|(line, number)| {
@@ -61,8 +77,16 @@ pub(super) fn parse(text: &str) -> Result<AddressSet, InvalidLines> {
         let network: Result<Network, _> = entry.parse();
         network.map_err(|_| invalid.record(number, entry)).ok()
     });
+    let mut ipv6_entries = 0;
+    let entries = entries.take_while(|network| {
+        ipv6_entries += usize::from(matches!(network.bounds(), NetworkBounds::V6(..)));
+        ipv6_entries <= IPV6_ENTRIES_MAX
+    });
     let set = entries.collect();
-    if invalid.named.is_empty() { Ok(set) } else { Err(invalid) }
+    if ipv6_entries > IPV6_ENTRIES_MAX {
+        return Err(InvalidList::TooLong);
+    }
+    if invalid.named.is_empty() { Ok(set) } else { Err(InvalidList::Lines(invalid)) }
 }
 
 #[cfg(test)]
@@ -78,6 +102,13 @@ mod tests {
             assert!(set.contains(address.parse().unwrap()), "{address}");
         }
         assert_eq!(parse("\n# none\n").unwrap().ranges(), 0);
+    }
+
+    #[test]
+    fn ipv6_entries_are_limited_and_neither_ipv4_nor_comments_count() {
+        let longest = "::\n".repeat(4_194_304) + "10.0.0.1\n# ::1\n";
+        assert_eq!(parse(&longest).unwrap().ranges(), 2);
+        assert_eq!(parse(&(longest + "1::/64")), Err(InvalidList::TooLong));
     }
 
     #[test]
