@@ -15,6 +15,7 @@ set -euo pipefail
 #
 # With --quick, the first form runs several tests at a time. Without it, the tests also take measurements, so they run one by one.
 # LOADGEN is the example loadgen, by default that of the same build as TIDEGATE.
+# PAHO_JAVA is the jar of Paho Java for MQTT 3, by default fetched with Maven.
 # RELEASED is the binary of an earlier release, for the mixed tier. scripts/package/build-released.sh builds one.
 command_acceptance() {
     local tests=. options=(--numprocesses=auto --maxschedchunk=1)
@@ -28,7 +29,7 @@ command_acceptance() {
     need mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx openssl=openssl ip=iproute2 \
         nft=nftables setpriv=util-linux wget=wget "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime"
     if [[ " $* " != *" --quick "* ]]; then
-        case $tests in . | test_websocket.py*) need chromium=chromium node=nodejs /usr/share/nodejs/mqtt=node-mqtt ;; esac
+        case $tests in . | test_websocket.py*) need chromium=chromium node=nodejs /usr/share/nodejs/mqtt=node-mqtt && need_paho_java ;; esac
         case $tests in . | test_floating_address.py*) need keepalived=keepalived curl=curl sysctl=procps && need_newer_keepalived ;; esac
         case $tests in . | test_recipes.py*) need curl=curl && need_traefik ;; esac
     fi
@@ -450,6 +451,20 @@ need_newer_keepalived() {
 # Debian lacks it. Without micromamba, its test is skipped.
 need_traefik() {
     if ! is_present traefik && need_conda_environment traefik 'traefik>=3.6'; then PATH+=:$TIDEGATE_TOOLS/traefik/bin; fi
+}
+
+# Debian lacks the library. Its test is skipped unless PAHO_JAVA names the jar, or Maven fetches it.
+need_paho_java() {
+    local name=org.eclipse.paho.client.mqttv3 version=1.2.5 repository=$TIDEGATE_TOOLS/maven
+    local jar=${PAHO_JAVA:-$repository/org/eclipse/paho/$name/$version/$name-$version.jar}
+    if [ -z "${PAHO_JAVA-}" ] && [ ! -e "$jar" ]; then
+        is_present mvn || return 0
+        printf 'fetching into %s: %s\n' "$repository" "$name"
+        exclusively maven mvn --quiet --batch-mode "-Dmaven.repo.local=$repository" \
+            org.apache.maven.plugins:maven-dependency-plugin:3.8.1:get "-Dartifact=org.eclipse.paho:$name:$version" || return 0
+    fi
+    need javac=default-jdk-headless
+    export PAHO_JAVA=$jar
 }
 
 prepare_containers() {

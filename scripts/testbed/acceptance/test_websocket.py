@@ -1,10 +1,11 @@
-"""MQTT over WebSocket with Paho, MQTT.js and Chromium. The brokers are reached over TCP, and over mosquitto's own WebSocket."""
+"""MQTT over WebSocket with Paho, Paho Java, MQTT.js and Chromium. The brokers are reached over TCP, and over mosquitto's WebSocket."""
 
 import asyncio
 import itertools
 import os
 import queue
 import random
+import re
 import signal
 import sys
 from pathlib import Path
@@ -22,6 +23,7 @@ from ..stream import Target
 from .bed import LB, NGINX_HTTP, PROXY, A, B, C, eventually, listens, until_up
 
 PROGRAMS = Path(__file__).parent / "programs"
+MANUAL = Path(__file__).parents[3] / "docs"
 WS, WSS, ONE_ORIGIN = 8083, 8084, 7083
 PREFACE_TIMEOUT_S = 3
 LISTENERS = """
@@ -109,6 +111,28 @@ async def test_mqtt_js_talks(ca, lb, to_brokers):
     modules = f"NODE_PATH={Path(packaged('/usr/share/nodejs/mqtt')).parent}:/usr/share/nodejs"
     for url in (f"ws://{LB}:{WS}/mqtt", f"wss://{LB}:{WSS}/mqtt"):
         print(await run("env", modules, "node", f"{PROGRAMS}/websocket.js", url, str(PAYLOAD_BYTES_MAX[to_brokers]), str(ca.certificate)))
+
+
+def printed_listener(page):
+    """The first example on a page of the manual that has a WebSocket listener."""
+    examples = re.findall(r"```toml\n(.*?)```", (MANUAL / page).read_text(), re.DOTALL)
+    return next(example for example in examples if 'protocol = "mqtt-ws"' in example)
+
+
+@pytest.mark.full
+async def test_paho_java_stays_connected_to_the_listeners_of_the_manual(bed, ca, brokers):
+    """The library takes a WebSocket ping for an error. Its keep-alive is 60 s, so a longer silence includes a ping of its own."""
+    if not (library := os.environ.get("PAHO_JAVA")):
+        pytest.skip("PAHO_JAVA names no jar, and Maven did not provide one")
+    bed.write("server.crt", bed.read("listener.pem"))
+    bed.write("server.key", bed.read("listener.key"))
+    listeners = printed_listener("websocket.md") + printed_listener("behind-a-balancer.md")
+    lb = await bed.tidegate(f"{listeners.replace('0.0.0.0:', '$host:')}[pools.brokers]\n{POOLS['tcp']}")
+    await until_up(lb, 3)
+    await run("javac", "-cp", library, "-d", str(bed.folder), f"{PROGRAMS}/Quiet.java")
+    urls = (f"wss://{LB}:{WSS}/mqtt", f"ws://{LB}:{WS}/mqtt")
+    clients = [run("java", "-cp", f"{library}:{bed.folder}", "Quiet", url, str(ca.certificate), "70") for url in urls]
+    print(*await asyncio.gather(*clients))
 
 
 async def browse(bed, url):

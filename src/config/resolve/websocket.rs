@@ -30,8 +30,8 @@ pub(super) fn listener(
         "ping_interval",
         duration(s(1)..=s(HOUR)).option("\"50s\""),
         "Idle time after which a client is sent a WebSocket ping. It is disconnected if it has not answered when the next ping is due. \
-         Default: no pings. Only with protocol = \"mqtt-ws\". Set it below the idle timeout of proxies on the way; the keep-alive of MQTT \
-         is independent of it.",
+         Default: no pings. Only with protocol = \"mqtt-ws\". Paho Java disconnects at each ping. So if a proxy on the way closes idle \
+         connections, first raise its timeout, or shorten the keep-alive of the clients.",
     );
     let forwarded = table.option(
         "trust_forwarded",
