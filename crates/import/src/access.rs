@@ -7,6 +7,7 @@ use crate::ranges::{IpRangeSet, UndecidedRanges};
 use crate::value::TomlTable;
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
+use std::ops::Range;
 use tidegate_wire::network::Network;
 
 /// The addresses that a rule matches.
@@ -106,6 +107,16 @@ pub(crate) struct AccessRules {
     refused_by_name: Vec<IpRangeSet>,
     /// The addresses that the limits for each address apply to. `None`: there are no such limits.
     pub(crate) limited: Option<IpRangeSet>,
+    limit_rules: Vec<LimitRule>,
+}
+
+/// A rule that counts connections or tests the count.
+#[derive(PartialEq, Eq)]
+struct LimitRule {
+    /// The access rules before it in its list, by their indices.
+    earlier: Range<usize>,
+    /// The addresses of its own condition.
+    set: IpRangeSet,
 }
 
 /// Rules with their result, which the other ports of a section use again.
@@ -146,6 +157,14 @@ impl AccessRules {
         }
         self.rules.push((verdict, addresses));
         has_effect
+    }
+
+    /// Appends a rule that counts or limits connections. Returns the addresses that reach it.
+    pub(crate) fn add_limit(&mut self, addresses: &AddressMatch) -> IpRangeSet {
+        let earlier = self.list_starts.last().copied().unwrap_or(0)..self.rules.len();
+        self.limit_rules.push(LimitRule { earlier, set: addresses.set.clone() });
+        self.other_files.extend_from_slice(&addresses.files);
+        self.undecided.to_set().within(&addresses.set)
     }
 
     /// Adds a list that refuses all but these addresses. Without any, it adds nothing.
@@ -194,6 +213,7 @@ impl AccessRules {
             && self.other_files == other.other_files
             && self.has_dormant_rule == other.has_dormant_rule
             && self.limited == other.limited
+            && self.limit_rules == other.limit_rules
     }
 
     fn convert(self, base: &str, config: &mut DraftConfig<'_>) -> ConvertedAccess {
@@ -207,7 +227,7 @@ impl AccessRules {
         }
         if !self.follows_changes(&lists) {
             let text = format!(
-                "the files of this listener serve the same clients today, but not after every change of {}, because they do not represent all rules beside it. Compare them with the rules: allow_file prevails over deny_file, and deny_file over only_file (docs/access-control.md)",
+                "the files of this listener treat clients as before today, but not after every change of {}, because they do not represent all rules beside it. Compare them with the rules: allow_file prevails over deny_file, and deny_file over only_file (docs/access-control.md)",
                 kept.join(" or ")
             );
             notes.push((NoteLevel::Todo, "access rules".to_owned(), text));
@@ -262,8 +282,8 @@ impl AccessRules {
         [allow, deny.or_else(|| AccessFile::new(&named)), Some(only)]
     }
 
-    /// Whether `lists` still serve the same clients as the rules after any change of the files that
-    /// stay in use. For one address, it only matters which of the files have it, so it is enough to
+    /// Whether `lists` still serve and limit the same clients as the rules after any change of the
+    /// files that stay in use. For one address, it only matters which of the files have it, so it is enough to
     /// try each file empty and with all addresses.
     fn follows_changes(&self, lists: &[Option<AccessFile>; 3]) -> bool {
         let kept = kept_files(lists);
@@ -286,13 +306,16 @@ impl AccessRules {
                 AccessFile::New(networks) => Some(IpRangeSet::new(networks.iter().copied())),
             });
             let listed = only.unwrap_or_else(IpRangeSet::all).without(&deny.unwrap_or_default());
-            let served = IpRangeSet::union([&listed, &allow.unwrap_or_default()]);
-            served == self.refused_with(content).complement()
+            let exempt = allow.unwrap_or_default();
+            let changed = self.with_files(content);
+            let served = changed.refused().complement();
+            served == IpRangeSet::union([&listed, &exempt])
+                && changed.limited.is_none_or(|limited| served.without(&limited) == exempt)
         })
     }
 
-    /// The addresses that the rules would refuse if some files had another `content`.
-    fn refused_with(&self, content: impl Fn(&str) -> Option<IpRangeSet>) -> IpRangeSet {
+    /// The rules as they would be if some files had another `content`.
+    fn with_files(&self, content: impl Fn(&str) -> Option<IpRangeSet>) -> Self {
         let mut changed = Self::default();
         for (index, (verdict, addresses)) in self.rules.iter().enumerate() {
             if self.list_starts.binary_search(&index).is_ok() {
@@ -305,7 +328,13 @@ impl AccessRules {
             };
             changed.add(*verdict, AddressMatch::new(set));
         }
-        changed.refused()
+        let mut limited = IpRangeSet::all();
+        for LimitRule { earlier, set } in &self.limit_rules {
+            let earlier = changed.rules.get(earlier.clone()).unwrap_or_default();
+            let decided = IpRangeSet::union(earlier.iter().map(|(_, addresses)| &addresses.set));
+            limited = limited.within(set).without(&decided);
+        }
+        Self { limited: self.limited.is_some().then_some(limited), ..changed }
     }
 
     /// Whether only one rule refuses "all others". A second one would set bounds to the growth of a
@@ -438,7 +467,7 @@ mod tests {
         };
         let found = if addresses.starts_with('!') { found.negated() } else { found };
         match verb {
-            "limit" => rules.limited = Some(rules.undecided.to_set().within(&found.set)),
+            "limit" => rules.limited = Some(rules.add_limit(&found)),
             "allow" => drop(rules.add(AccessVerdict::Accept, found)),
             _ => drop(rules.add(AccessVerdict::Refuse, found)),
         }
@@ -465,6 +494,8 @@ mod tests {
             ("deny office; allow 11.0.0.1", true),
             ("allow 10.0.0.1; deny office; limit all", true),
             ("allow 11.0.0.1; deny 12.0.0.1", true),
+            ("allow office; limit all", true),
+            ("allow 11.0.0.1; deny !office; limit all", true),
             // The file may get the accepted address, or lose the refused one.
             ("allow 11.0.0.1; deny office", false),
             ("deny 10.0.0.1; deny office", false),
@@ -472,6 +503,9 @@ mod tests {
             ("allow office; deny 11.0.0.1; deny all", false),
             ("deny 11.0.0.1; allow office; limit all", false),
             ("deny office; limit !10.0.0.0/7", false),
+            // The file may get an address that the limit spares, or one that it does not.
+            ("deny !office; allow 11.0.0.1; limit all", false),
+            ("deny !empty; limit all", false),
         ] {
             let mut rules = AccessRules::default();
             text.split("; ").for_each(|rule| add(&mut rules, rule));

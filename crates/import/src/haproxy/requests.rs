@@ -4,7 +4,7 @@ use super::acl::AclTest;
 use super::condition::{self, Acls, Alternative, Received};
 use super::limits::CounterRules;
 use super::section::Proxy;
-use crate::access::{AccessRules, AccessVerdict};
+use crate::access::{AccessRules, AccessVerdict, AddressMatch};
 use crate::ledger::{Line, WordLedger, is_listed};
 use crate::note::NoteLevel;
 use crate::ranges::IpRangeSet;
@@ -144,14 +144,17 @@ impl<'a> RuleList<'a, '_> {
                 }
             }
             "expect-proxy" if line.word(at + 1) == "layer4" => {
-                if let Some(from) = self.reached(alternatives) {
+                if let Some(addresses) = self.by_address(alternatives) {
+                    self.found.access.other_files.extend_from_slice(&addresses.files);
+                    let from = self.found.access.undecided.to_set().within(&addresses.set);
                     line.carry(0..at + 2);
                     let known = self.found.balancers.take().unwrap_or_default();
                     self.found.balancers = Some(IpRangeSet::union([&known, &from]));
                 }
             }
             _ if action.starts_with("track-sc") => {
-                let addresses = self.reached(alternatives);
+                let addresses =
+                    self.by_address(alternatives).map(|found| self.found.access.add_limit(found));
                 let words = line.words.get(at..condition::start(line)).unwrap_or_default();
                 // A `track-sc` rule refuses nobody by itself. Each limit that depends on it checks
                 // whether it can be converted.
@@ -203,14 +206,10 @@ impl<'a> RuleList<'a, '_> {
         }
     }
 
-    /// The addresses for which a rule takes effect. `None` if that depends on more than the
-    /// address.
-    fn reached(&mut self, alternatives: &[Alternative]) -> Option<IpRangeSet> {
+    /// The addresses of a rule's condition. `None` if its effect depends on more than the address.
+    fn by_address<'c>(&self, alternatives: &'c [Alternative]) -> Option<&'c AddressMatch> {
         match alternatives {
-            [one] if one.tests.is_empty() && self.exception.is_none() => {
-                self.found.access.other_files.extend_from_slice(&one.addresses.files);
-                Some(self.found.access.undecided.to_set().within(&one.addresses.set))
-            }
+            [one] if one.tests.is_empty() && self.exception.is_none() => Some(&one.addresses),
             _ => None,
         }
     }
@@ -236,9 +235,7 @@ impl<'a> RuleList<'a, '_> {
                 self.found.access.add(AccessVerdict::Refuse, alternative.addresses.clone());
             }
             [(AclTest::Above(test), true)] => {
-                self.found.access.other_files.extend_from_slice(&alternative.addresses.files);
-                let addresses =
-                    self.found.access.undecided.to_set().within(&alternative.addresses.set);
+                let addresses = self.found.access.add_limit(&alternative.addresses);
                 self.found.limits.add(line, test, self.proxy.name(), self.stage, addresses);
             }
             [(AclTest::Field("client_id", patterns), true)]
