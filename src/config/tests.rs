@@ -250,7 +250,7 @@ impl Environment for ListHost {
         BareHost.variable(name)
     }
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.reads.set(self.reads.get() + usize::from(path.ends_with("only.cidr")));
+        self.reads.set(self.reads.get() + usize::from(path.ends_with("list.cidr")));
         Ok(b"10.0.0.1\n".to_vec())
     }
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
@@ -277,15 +277,20 @@ impl Environment for ListHost {
 }
 
 #[test]
-fn a_list_of_several_listeners_is_checked_once() {
-    let listener =
-        |port| format!("[[listeners]]\nbind = '127.0.0.1:{port}'\nonly_file = 'only.cidr'\n");
-    let listeners = [1883, 1884, 1885].map(listener).concat();
-    let text = format!("pools.p.endpoints = ['127.0.0.11:1883']\n{listeners}");
-    let host = ListHost::default();
-    let loaded = parse(Path::new("tidegate.toml"), &text, &host).unwrap();
-    assert!(loaded.config.listeners.iter().all(|listener| listener.lists.only.is_some()));
-    assert_eq!(host.reads.get(), 1);
+fn a_list_is_read_no_more_often_for_three_listeners_than_for_one() {
+    let reads = |ports: &[u16], keys: &str| {
+        let listener = |port| format!("[[listeners]]\nbind = '127.0.0.1:{port}'\n{keys}\n");
+        let listeners: String = ports.iter().map(listener).collect();
+        let text = format!("pools.p.endpoints = ['127.0.0.11:1883']\n{listeners}");
+        let host = ListHost::default();
+        parse(Path::new("tidegate.toml"), &text, &host).unwrap();
+        host.reads.get()
+    };
+    for keys in ["only_file = 'list.cidr'", "allow_file = 'list.cidr'\nsource.concurrent = 5"] {
+        let one = reads(&[1883], keys);
+        assert!(one > 0, "{keys}");
+        assert_eq!(reads(&[1883, 1884, 1885], keys), one, "{keys}");
+    }
 }
 
 #[test]

@@ -38,8 +38,9 @@ pub(super) fn check(
     }
     let pools = config.pools.iter();
     let pools: HashMap<_, _> = pools.map(|pool| (&pool.pool.name, pool)).collect();
+    let mut last_lists = None;
     for (path, listener) in listeners {
-        exemptions::check(context, config, path, listener);
+        exemptions::check(context, config, path, listener, &mut last_lists);
         if let Some(pool) = pools.get(&listener.pool) {
             timeouts::check(context, path, listener, pool);
         }

@@ -5,8 +5,11 @@ use crate::config::context::ConfigContext;
 use crate::config::environment::Environment;
 use crate::config::settings::Config;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use tidegate_relay::listener::ListKind;
+use tidegate_relay::listener::{AddressLists, ListFiles, ListKind};
 use tidegate_wire::network::{Network, NetworkBounds};
+
+/// The lists that were read last. Listeners that follow each other often have the same.
+pub(super) type LastLists = Option<(ListFiles, AddressLists)>;
 
 /// Checks the listener at this key path.
 pub(super) fn check(
@@ -14,6 +17,7 @@ pub(super) fn check(
     config: &Config,
     path: &str,
     listener: &ListenerSettings,
+    last: &mut LastLists,
 ) {
     let limits = [
         ("max_connections_per_address", listener.max_connections_per_address.is_some()),
@@ -23,7 +27,7 @@ pub(super) fn check(
     ];
     let keys: Vec<_> =
         limits.into_iter().filter_map(|(key, is_set)| is_set.then_some(key)).collect();
-    if keys.is_empty() || exempts_everyone(listener, context.env()) != Some(true) {
+    if keys.is_empty() || exempts_everyone(listener, context.env(), last) != Some(true) {
         return;
     }
     let verb = if keys.len() == 1 { "applies" } else { "apply" };
@@ -37,9 +41,17 @@ pub(super) fn check(
 
 /// Whether some addresses can connect, and all of them are in `allow_file`. `None`: there is no
 /// such file, or a list cannot be read.
-fn exempts_everyone(listener: &ListenerSettings, env: &dyn Environment) -> Option<bool> {
+fn exempts_everyone(
+    listener: &ListenerSettings,
+    env: &dyn Environment,
+    last: &mut LastLists,
+) -> Option<bool> {
     listener.lists.allow.as_ref()?;
-    let lists = listener.lists.read(|path| env.read_long(path)).ok()?;
+    if last.as_ref().is_none_or(|(files, _)| *files != listener.lists) {
+        let lists = listener.lists.read(|path| env.read_long(path)).ok()?;
+        *last = Some((listener.lists.clone(), lists));
+    }
+    let (_, lists) = last.as_ref()?;
     let allow = lists.get(ListKind::Allow);
     let families = client_families(listener);
     let has_clients = families.iter().any(|family| allow.touches(*family));
