@@ -559,3 +559,19 @@ fn a_broker_that_only_the_hosts_file_names_belongs_to_the_old_host() {
         assert_eq!(tables.output().todos, todos, "{name}");
     }
 }
+
+#[test]
+fn an_exception_from_the_rule_for_the_path_gets_a_todo() {
+    for (rules, todos) in [
+        ("deny unless { path /mqtt }", 0),
+        ("deny unless { path /mqtt }\n http-request allow if { src 10.0.0.9 }", 0),
+        ("allow if { src 10.0.0.9 }\n http-request deny unless { path /mqtt }", 1),
+        ("deny unless { path /mqtt } || { src 10.0.0.9 }", 1),
+    ] {
+        let text = format!(
+            "listen m\n mode http\n bind :8083\n http-request {rules}\n server a 10.0.0.1:8083\n"
+        );
+        let result = convert(&[("f", &text)]);
+        assert_eq!((result.todos, result.closed.len()), (todos, 0), "{}", result.text);
+    }
+}

@@ -65,6 +65,7 @@ impl Alternative {
 
 /// Holds if one of its alternatives does.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about its tests")]
 pub(super) struct Condition {
     pub(super) alternatives: Vec<Alternative>,
     /// HAProxy waits for data from the client before it decides.
@@ -72,6 +73,9 @@ pub(super) struct Condition {
     /// The condition tests the protocol, so clients that this listener refuses have another
     /// result.
     pub(super) tests_protocol: bool,
+    /// The condition tests the path, which the alternatives take to be that of the listener.
+    pub(super) tests_path: bool,
+    pub(super) tests_address: bool,
 }
 
 /// The tests that read a file, by their words. A list may have a million lines, so it is read once
@@ -180,6 +184,8 @@ impl<'a> Acls<'a> {
             let mut term = constant(!wanted);
             for test in &*tests {
                 condition.tests_protocol |= is_about_protocol(test, self.clients);
+                condition.tests_path |= matches!(test, AclTest::Path(..));
+                condition.tests_address |= matches!(test, AclTest::Source(_));
                 condition.waits |= needs(test) == Received::Data;
                 term = join(term, literal(self.clients.evaluate(test, received), wanted), !wanted);
             }

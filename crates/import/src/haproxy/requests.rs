@@ -18,6 +18,8 @@ const REFUSALS: &str = "auth deny redirect reject return silent-drop tarpit use-
 /// Actions that affect only the log, or tests that are unknown anyway.
 const NO_EFFECT: &str = "cache-use capture sc-* set-log-level set-nice unset-var wait-for-body";
 
+const PATH_WITH_EXCEPTION: &str = "some clients are excepted from this rule, and could use other paths; ws.path is one path for all, or \"*\" for any";
+
 /// The lists of rules in the order of their evaluation. An accepting rule skips only the rest of
 /// its own list.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,6 +106,13 @@ impl<'a> RequestRules<'a> {
                         let is_for_all = !list.has_accepted && list.exception.is_none();
                         list.found.has_data |=
                             condition.waits && received == Received::Data && is_for_all;
+                        let spares_some = !is_for_all || condition.tests_address;
+                        if condition.tests_path
+                            && spares_some
+                            && is_listed(REFUSALS, line.word(action))
+                        {
+                            line.note(NoteLevel::Todo, "path", PATH_WITH_EXCEPTION);
+                        }
                         list.rule(line, action, &condition.alternatives);
                     }
                     None => {}
