@@ -147,8 +147,8 @@ impl Lifecycle {
     }
 
     /// Whether there are connections, or brokers' connections that are held for wills or that their
-    /// brokers are about to close. An instance that is about to stop, too, may still take a client back, and one that has just fallen
-    /// silent may have done so.
+    /// brokers are about to close. An instance that is about to stop, too, may still take a client
+    /// back, and one that has just fallen silent may have done so.
     fn is_needed(&self, others_serve: bool) -> bool {
         let may_be_back = || {
             others_serve

@@ -82,7 +82,8 @@ pub(super) fn place(
     // Beside a private address, the clients may just as well come over the other IP version.
     let has_rival =
         |ip| addresses().any(|other| other != ip && (is_private(ip) || reach(other) == reach(ip)));
-    // The tier may just as well replace the address of another service. A wildcard names no network.
+    // The tier may just as well replace the address of another service. A wildcard names no
+    // network.
     let has_other = |ip: IpAddr| {
         let specific =
             others.iter().filter(|other| !other.is_loopback() && !other.is_unspecified());
