@@ -305,7 +305,8 @@ fn sealing(outbound: &tls::OutboundTls) -> ProbeTls {
 fn load_settings(settings: &PoolConfig) -> Option<LoadSettings> {
     let outbound = settings.load_tls.as_ref().or(settings.tls.as_ref());
     let load = settings.load.clone()?;
-    Some(LoadSettings { tls: outbound.filter(|_| load.is_https).map(sealing), ..load })
+    let tls = outbound.filter(|_| load.is_https).map(sealing);
+    Some(LoadSettings { tls, sources: settings.pool.source_addresses.clone(), ..load })
 }
 
 fn probe_settings(config: &Config, settings: &PoolConfig) -> health::Settings {

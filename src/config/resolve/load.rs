@@ -91,6 +91,7 @@ fn settings(table: &ConfigTable<'_>) -> Option<LoadSettings> {
         url_path,
         login,
         tls: None,
+        sources: Vec::new(),
         measure: if path.starts_with('/') { Measure::Pointer(path) } else { Measure::Metric(path) },
         interval,
     })

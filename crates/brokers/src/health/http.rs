@@ -45,8 +45,8 @@ pub(super) struct HttpProbe<'a> {
     /// The brokers that need the fallback path.
     pub(super) missing_paths: &'a Mutex<MissingPaths>,
     pub(super) headers: Option<&'a HeaderMap>,
-    /// The pool's options for connections. They are only used for the pool's own port, because no
-    /// other port of a broker expects a PROXY header or TLS.
+    /// The pool's options for connections. Another port than the pool's own only gets their
+    /// source addresses, because it expects no PROXY header or TLS.
     pub(super) connect_options: ConnectOptions<'a>,
 }
 
@@ -164,8 +164,11 @@ async fn get(
 ) -> Result<ProbeResponse, ProbeError> {
     let own_port = target.id.addr().port();
     let port = http_probe.port.unwrap_or(own_port);
-    let connect_options =
-        if port == own_port { http_probe.connect_options } else { ConnectOptions::default() };
+    let connect_options = if port == own_port {
+        http_probe.connect_options
+    } else {
+        ConnectOptions { sources: http_probe.connect_options.sources, ..ConnectOptions::default() }
+    };
     let read = async |status, took, body| {
         let mut body_text = Vec::new();
         deadline.within_grace(read_body_text(body, &mut body_text)).await;
@@ -260,7 +263,7 @@ fn broken(error: &hyper::Error) -> ProbeError {
 #[cfg(test)]
 mod tests {
     use super::super::ProxyHeader;
-    use super::super::testing::{FakeEndpoint, closed_port, long_deadline, short_deadline};
+    use super::super::testing::{FakeEndpoint, SOURCE, closed_port, long_deadline, short_deadline};
     use super::*;
 
     fn default_probe() -> HttpProbe<'static> {
@@ -321,6 +324,20 @@ mod tests {
                 "GET /check HTTP/1.1\r\nhost: emqx.internal:{port}\r\nuser-agent: tidegate\r\nconnection: close\r\n\r\n"
             )
         );
+    }
+
+    #[tokio::test]
+    async fn the_request_to_another_port_comes_from_the_source_address() {
+        let api = FakeEndpoint::bind().await;
+        let sources = [SOURCE];
+        let http_probe = HttpProbe {
+            port: Some(api.addr().port()),
+            connect_options: ConnectOptions { sources: &sources, ..ConnectOptions::default() },
+            ..default_probe()
+        };
+        let (broker, deadline) = (target(closed_port()), long_deadline());
+        let (peer, _) = tokio::join!(api.next_peer(), probe(&broker, http_probe, &deadline));
+        assert_eq!(peer, SOURCE);
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::header::AUTHORIZATION;
 use serde_json::Value;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_runtime::dual_stack::DualStack;
@@ -50,6 +50,8 @@ pub struct LoadSettings {
     pub login: Option<Login>,
     /// `tls`, or that of the pool, for https. Set when the pool starts.
     pub tls: Option<ProbeTls>,
+    /// The pool's `source_addresses`. Set when the pool starts.
+    pub sources: Vec<IpAddr>,
     /// `path`: where the number is in the response.
     pub measure: Measure,
     /// `interval`: between two requests, 1s to 1h, default 5s.
@@ -230,6 +232,7 @@ async fn get<T>(
         connect_options: ConnectOptions {
             tls: settings.tls.as_ref(),
             known_as: Some(target.id.addr()),
+            sources: &settings.sources,
             ..ConnectOptions::default()
         },
         path,
@@ -289,7 +292,7 @@ fn add_samples(lines: &[u8], name: &str, sum: &mut Option<f64>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::FakeEndpoint;
+    use super::super::testing::{FakeEndpoint, SOURCE};
     use super::*;
     use tidegate_runtime::secret::Secret;
 
@@ -301,19 +304,33 @@ mod tests {
     ) -> (String, Result<f64, String>) {
         let fake = FakeEndpoint::bind().await;
         let target = Target::plain(fake.addr().into());
-        let settings = LoadSettings {
-            is_https: false,
-            port: fake.addr().port(),
-            url_path: "/stats".into(),
-            login,
-            tls: None,
-            measure,
-            interval: Duration::from_secs(5),
-        };
+        let settings = LoadSettings { login, ..settings_for(&fake, measure) };
         let is_complete = |received: &[u8]| received.ends_with(b"\r\n\r\n");
         let serving = fake.serve(is_complete, response.as_bytes());
         let (received, result) = tokio::join!(serving, query(&target, target.id.addr(), &settings));
         (String::from_utf8(received).unwrap(), result.map_err(|error| error.to_string()))
+    }
+
+    fn settings_for(fake: &FakeEndpoint, measure: Measure) -> LoadSettings {
+        LoadSettings {
+            is_https: false,
+            port: fake.addr().port(),
+            url_path: "/stats".into(),
+            login: None,
+            tls: None,
+            sources: vec![SOURCE],
+            measure,
+            interval: Duration::from_secs(5),
+        }
+    }
+
+    #[tokio::test]
+    async fn the_request_comes_from_the_source_address() {
+        let fake = FakeEndpoint::bind().await;
+        let target = Target::plain(fake.addr().into());
+        let settings = settings_for(&fake, Measure::Pointer("/cpu".into()));
+        let (peer, _) = tokio::join!(fake.next_peer(), query(&target, fake.addr(), &settings));
+        assert_eq!(peer, SOURCE);
     }
 
     async fn load_from(response: &str, measure: Measure) -> Result<f64, String> {

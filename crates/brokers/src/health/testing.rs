@@ -2,7 +2,7 @@
 
 use super::dial::ProbeDeadline;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -10,6 +10,9 @@ use tokio::time::timeout;
 
 /// Only a test that fails waits this long.
 const LONG: Duration = Duration::from_secs(30);
+
+/// An address of this host that the kernel does not choose by itself.
+pub(super) const SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 9));
 
 pub(super) fn long_deadline() -> ProbeDeadline {
     ProbeDeadline::start(LONG)
@@ -38,6 +41,11 @@ impl FakeEndpoint {
     /// Fails the test if the probe does not connect, instead of letting it hang.
     async fn accept(&self) -> TcpStream {
         timeout(LONG, self.0.accept()).await.expect("the probe connects").unwrap().0
+    }
+
+    /// Accepts one connection, closes it, and returns where it came from.
+    pub(super) async fn next_peer(&self) -> IpAddr {
+        self.accept().await.peer_addr().unwrap().ip()
     }
 
     /// Accepts one connection and reads up to its FIN. A RST is an error.
