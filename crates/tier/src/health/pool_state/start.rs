@@ -16,18 +16,78 @@ use std::time::{Duration, Instant};
 /// that serves clients must not stay unused for that.
 const START_TIME: Duration = Duration::from_secs(60);
 
+/// Where a broker stands by rule 1. `until` is the end of [`START_TIME`].
+#[derive(Clone, Copy, Debug, Default)]
+enum Start {
+    #[default]
+    Unseen,
+    /// The API has refused a probe, and has given no answer since.
+    ApiClosed { until: Instant },
+    /// The API has answered, and the broker is not up yet. Another refusal is another start.
+    ApiOpened { until: Instant },
+    /// The API has stayed closed for the whole time. Further refusals are no new start.
+    Overdue,
+}
+
+impl Start {
+    fn after(self, result: &ProbeResult, now: Instant) -> Self {
+        use ProbeResult::{Down, PortOnly, Refused, Silent};
+        let start = match (self, result) {
+            (Self::Unseen | Self::ApiOpened { .. }, PortOnly(_)) => {
+                Self::ApiClosed { until: now + START_TIME }
+            }
+            (_, PortOnly(_) | Silent(_) | Down(_) | Refused) => self,
+            // Any other result is an answer of the API.
+            _ => self.until().map_or(Self::Unseen, |until| Self::ApiOpened { until }),
+        };
+        match start {
+            Self::ApiClosed { until } if now >= until => Self::Overdue,
+            Self::ApiOpened { until } if now >= until => Self::Unseen,
+            _ => start,
+        }
+    }
+
+    const fn until(self) -> Option<Instant> {
+        match self {
+            Self::ApiClosed { until } | Self::ApiOpened { until } => Some(until),
+            Self::Unseen | Self::Overdue => None,
+        }
+    }
+}
+
+/// Where a broker stands by rule 2.
+#[derive(Clone, Copy, Debug, Default)]
+enum Rise {
+    /// The broker has not been down since it was last up.
+    #[default]
+    NotNeeded,
+    Needed,
+    /// The API has given good answers without a break.
+    AnsweringSince(Instant),
+}
+
+impl Rise {
+    fn after(self, result: &ProbeResult, verdict: ReportedHealth, now: Instant) -> Self {
+        let is_needed = match verdict {
+            ReportedHealth::Down => true,
+            ReportedHealth::Up | ReportedHealth::Unproven => false,
+            _ => !matches!(self, Self::NotNeeded),
+        };
+        match (self, result) {
+            _ if !is_needed => Self::NotNeeded,
+            (Self::AnsweringSince(_), ProbeResult::Up(_)) => self,
+            (_, ProbeResult::Up(_)) => Self::AnsweringSince(now),
+            _ => Self::Needed,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct BrokerStart {
-    /// The end of [`START_TIME`], until that has passed or the broker is up.
-    until: Option<Instant>,
-    /// A start has begun, and since then the API has not answered, nor has the MQTT port closed.
-    has_begun: bool,
+    start: Start,
+    rise: Rise,
     /// The last failure had a cause of its own, such as an error status or a host that is gone.
     has_other_failure: bool,
-    /// The broker has been down since it was last up.
-    was_down: bool,
-    /// Since when the API has given good answers without a break.
-    answers_since: Option<Instant>,
     /// When a wait ends, so that a probe would change the verdict.
     pub(super) probe_at: Option<Instant>,
 }
@@ -42,28 +102,19 @@ impl BrokerStart {
         check: ApiCheck,
         now: Instant,
     ) -> Option<ProbeResult> {
-        match result {
-            ProbeResult::PortOnly(_) if !self.has_begun => {
-                self.has_begun = true;
-                self.until = Some(now + START_TIME);
-            }
-            ProbeResult::PortOnly(_) | ProbeResult::Silent(_) | ProbeResult::Down(_) => {}
-            ProbeResult::Refused => *self = Self::default(),
-            _ => self.has_begun = false,
+        if result == ProbeResult::Refused {
+            *self = Self::default();
         }
-        self.until.take_if(|until| now >= *until);
-        self.probe_at = self.until;
-        self.was_down = verdict == ReportedHealth::Down
-            || self.was_down && !matches!(verdict, ReportedHealth::Up | ReportedHealth::Unproven);
-        let answers_since = self.answers_since.take().unwrap_or(now);
-        match result {
-            ProbeResult::Up(_) if self.was_down && now < answers_since + check.rise_time => {
-                self.answers_since = Some(answers_since);
-                self.probe_at = Some(answers_since + check.rise_time);
+        self.start = self.start.after(&result, now);
+        self.rise = self.rise.after(&result, verdict, now);
+        self.probe_at = self.start.until();
+        match (&result, self.rise) {
+            (_, Rise::AnsweringSince(since)) if now < since + check.rise_time => {
+                self.probe_at = Some(since + check.rise_time);
                 return None;
             }
-            ProbeResult::Up(_) => *self = Self::default(),
-            ProbeResult::PortOnly(_) | ProbeResult::Silent(_) if self.keeps_down() => {
+            (ProbeResult::Up(_), _) => *self = Self::default(),
+            (ProbeResult::PortOnly(_) | ProbeResult::Silent(_), _) if self.keeps_down() => {
                 self.has_other_failure = false;
                 let why = format!("starting, or port {} is closed", check.port);
                 return Some(ProbeResult::Down(why));
@@ -75,7 +126,7 @@ impl BrokerStart {
 
     /// Whether the broker is no last resort.
     pub(super) const fn keeps_down(&self) -> bool {
-        self.until.is_some()
+        self.start.until().is_some()
     }
 
     /// Whether the start is the cause to show to operators.
@@ -84,6 +135,6 @@ impl BrokerStart {
     }
 
     pub(super) const fn is_rising(&self) -> bool {
-        self.answers_since.is_some()
+        matches!(self.rise, Rise::AnsweringSince(_))
     }
 }
