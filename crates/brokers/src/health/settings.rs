@@ -52,7 +52,7 @@ impl Settings {
         let Probe::Http { port, .. } = self.probe else { return None };
         // HAProxy's time from the first good check to the last one that `rise` needs.
         let rise_time = self.interval * self.rise.saturating_sub(1);
-        Some(ApiCheck { port: port.unwrap_or(0), rise_time })
+        Some(ApiCheck { port: port.unwrap_or(0), rise_time, timeout: self.timeout })
     }
 }
 

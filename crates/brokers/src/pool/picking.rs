@@ -127,10 +127,12 @@ impl Pool {
                     queued.into_slot()
                 }
             };
+            let Some(check) = self.settings_tx.borrow().thresholds.api_check else {
+                return Ok((slot, endpoint));
+            };
             // Boxed because hardly any client waits there.
-            if self.settings_tx.borrow().thresholds.api_check.is_none()
-                || self.snapshot.borrow().is_down(endpoint) == Some(false)
-                || !Box::pin(self.turns_out_down(endpoint, &sleep_until)).await
+            if self.snapshot.borrow().is_down(endpoint) == Some(false)
+                || !Box::pin(self.turns_out_down(endpoint, check.timeout, &sleep_until)).await
             {
                 return Ok((slot, endpoint));
             }
@@ -139,17 +141,26 @@ impl Pool {
 
     /// Waits up to [`GRACE`] for an endpoint's first probe. Otherwise all clients that have waited
     /// for a broker would reach a starting one as soon as DNS lists it.
+    ///
+    /// Nobody waits for an endpoint that is older than `probe_timeout`: a probe that this host
+    /// cannot make never has a result.
     async fn turns_out_down<S: Future<Output = ()>>(
         &self,
         endpoint: EndpointId,
+        probe_timeout: Duration,
         sleep_until: &impl Fn(tokio::time::Instant) -> S,
     ) -> bool {
         let mut snapshots = self.snapshot();
+        let now = tokio::time::Instant::now();
+        let listed_at = snapshots.borrow().endpoint(endpoint).map(|view| view.since.into());
+        let until = listed_at.map_or(now, |at: tokio::time::Instant| at + probe_timeout);
         let probed = snapshots.wait_for(|snapshot| snapshot.is_down(endpoint).is_some());
-        tokio::select! {
-            biased;
-            () = probed.map(drop) => {}
-            () = sleep_until(tokio::time::Instant::now() + GRACE) => {}
+        if now < until {
+            tokio::select! {
+                biased;
+                () = probed.map(drop) => {}
+                () = sleep_until(until.min(now + GRACE)) => {}
+            }
         }
         self.snapshot.borrow().is_down(endpoint) == Some(true)
     }

@@ -33,10 +33,15 @@ impl PoolSnapshot {
         self.endpoints.iter().filter(|view| view.state != EndpointState::Vanished)
     }
 
+    /// The endpoint with this id, even if it has vanished.
+    pub fn endpoint(&self, id: EndpointId) -> Option<&EndpointSnapshot> {
+        let position = self.endpoints.binary_search_by_key(&id, EndpointSnapshot::id).ok()?;
+        self.endpoints.get(position)
+    }
+
     /// Whether an endpoint is down, and no last resort. `None`: no probe of it has ended yet.
     pub fn is_down(&self, id: EndpointId) -> Option<bool> {
-        let position = self.endpoints.binary_search_by_key(&id, EndpointSnapshot::id).ok()?;
-        let view = &self.endpoints[position];
+        let view = self.endpoint(id)?;
         let is_unprobed = view.state == EndpointState::Unproven
             && view.reported_health == ReportedHealth::Unproven;
         (!is_unprobed).then_some(view.state == EndpointState::Down && !view.last_resort)
