@@ -205,6 +205,26 @@ fn the_fast_interval_is_a_quarter_of_the_interval_and_50ms_at_least() {
 }
 
 #[test]
+fn the_http_check_has_the_timing_of_haproxy_unless_the_file_has_another() {
+    // The keys, and then fast_interval, timeout and the time to rise.
+    for (keys, expected_ms) in [
+        ("rise = 2", [2000, 2000, 2000]),
+        ("rise = 1", [2000, 2000, 0]),
+        ("interval = '500ms'", [500, 1000, 500]),
+        ("interval = '2m'", [120_000, 60_000, 120_000]),
+        ("timeout = '1s', fast_interval = '500ms'", [500, 1000, 2000]),
+        ("interval = '10s', fast_interval = '1s', rise = 4", [1000, 10_000, 3000]),
+    ] {
+        let loaded = load(&format!("pool.health = {{ probe = 'http', {keys} }}")).unwrap();
+        let health = &loaded.config.pools[0].health;
+        let times = [health.fast_interval, health.timeout, health.api_check().unwrap().rise_time];
+        assert_eq!(times, expected_ms.map(Duration::from_millis), "{keys}");
+    }
+    let other = load("pool.health = { probe = 'mqtt', interval = '8s' }").unwrap();
+    assert_eq!(other.config.pools[0].health.timeout, Duration::from_secs(1));
+}
+
+#[test]
 fn connack_timeout_is_off_unless_a_time_is_written_that_was_not_the_default() {
     for (written, seconds, shown, is_warned) in [
         ("off", None, "off", false),

@@ -20,7 +20,7 @@ use tidegate_runtime::units::format_duration;
 const HTTP_PORT: u16 = 18_083;
 /// Returns 503 while a node evacuates; 404 where the broker does not know it.
 const HTTP_PATH: &str = "/api/v5/load_rebalance/availability_check";
-/// Returns 200 while the broker runs.
+/// Returns 200 while the broker runs, also in EMQX 4. The files for later versions name another.
 const HTTP_FALLBACK_PATH: &str = "/status";
 
 /// Servers refuse requests with many more headers.
@@ -31,6 +31,9 @@ const CLIENT_ID_BYTES_MAX: usize = 256;
 
 /// The smallest `fast_interval`, also of one that is derived.
 const FAST_INTERVAL_MIN: Duration = ms(50);
+
+/// The largest `timeout`, also of one that is derived.
+const TIMEOUT_MAX: Duration = s(60);
 
 /// The values of `proxy_command`: the command in the v2 header of a probe.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,17 +66,26 @@ pub(super) fn health(
     let fast_interval = table.key(
         "fast_interval",
         duration(FAST_INTERVAL_MIN..=s(HOUR)).option("\"500ms\""),
-        "Time between health checks while the state of a broker is changing. At most interval. Default: a quarter of interval, at least \
-         50ms.",
+        "Time between health checks while the state of a broker is changing. At most interval. Default: interval for the http probe, as \
+         in HAProxy, and otherwise a quarter of interval, at least 50ms.",
     );
     let timeout = table.key(
         "timeout",
-        duration(ms(10)..=s(60)).or(default.timeout),
-        "Timeout of a whole health check. Raise it for distant brokers.",
+        duration(ms(10)..=TIMEOUT_MAX).option("\"1s\""),
+        "Timeout of a whole health check. Raise it for distant brokers. Default: 1s. For the http probe it is interval, as in HAProxy, \
+         but at least 1s and at most 60s.",
     );
-    let fast_interval = fast_interval.unwrap_or_else(|| quarter(interval));
-    table.show_default("fast_interval", format_duration(fast_interval));
     let (probe, login) = probe(table, instance_name);
+    // With the HTTP check, a broker rises as late as behind HAProxy. If it fell sooner, a short
+    // fault would close a pool that HAProxy keeps open.
+    let (usual_fast_interval, usual_timeout) = match probe {
+        Probe::Http { .. } => (interval, interval.clamp(default.timeout, TIMEOUT_MAX)),
+        Probe::Tcp | Probe::Mqtt(_) => (quarter(interval), default.timeout),
+    };
+    let fast_interval = fast_interval.unwrap_or(usual_fast_interval);
+    let timeout = timeout.unwrap_or(usual_timeout);
+    table.show_default("fast_interval", format_duration(fast_interval));
+    table.show_default("timeout", format_duration(timeout));
     let mut settings = Settings {
         probe,
         interval,
@@ -103,7 +115,7 @@ fn thresholds(table: &ConfigTable<'_>, settings: &mut Settings) {
         integer(1..=100).or(settings.rise),
         "Consecutive successful health checks until a broker that was down is used again. One is enough for a new broker, and for the \
          first brokers to return after an outage of all. With the http probe, a broker that was down has to answer for rise - 1 times \
-         interval instead, also after such an outage.",
+         fast_interval instead, also after such an outage. A fast_interval below interval does not shorten that to less than 2s.",
     );
     settings.fall = table.key(
         "fall",
@@ -211,7 +223,8 @@ fn http(keys: &ProbeKeys<'_, '_>) -> Probe {
         "port",
         integer(0..=u16::MAX).or(HTTP_PORT),
         "For the http probe: port of the request, by default that of EMQX's HTTP API. 0: the broker's MQTT port. On another port, a good \
-         answer only counts if the MQTT port accepts a connection, too. If only the MQTT port does, the broker is a last resort.",
+         answer only counts if the MQTT port accepts a connection, too. If only the MQTT port does, the broker counts as starting: it is \
+         down for a minute, and then a last resort.",
     );
     let status = ValueForm::Either(vec![ValueForm::Integer(0, 0), ValueForm::Integer(100, 599)]);
     let drain_status = keys.key(
@@ -224,7 +237,7 @@ fn http(keys: &ProbeKeys<'_, '_>) -> Probe {
         "fallback_path",
         ValueType::custom(ValueForm::Text(r"^(/\S*)?$"), path_or_empty).or(HTTP_FALLBACK_PATH.to_owned()),
         "For the http probe: path of a second request, if the first one gets status 404. Status 200 then means up, and any other down. \
-         \"\": no second request.",
+         \"\": no second request. For EMQX 5 and later, set \"/api/v5/status\", which a starting node answers later than the default.",
     );
     let path = keys.key(
         "path",

@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use std::sync::Arc;
 use tidegate_runtime::timers::sleep_until;
 use tidegate_tier::endpoint::Target;
-use tidegate_tier::event::PoolEvent;
+use tidegate_tier::event::{PoolEvent, ProbeResult};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -45,6 +45,8 @@ impl<P: Prober> Checker<P> {
             if let Some((message, reason)) = new_warning(&outcome, &mut logged) {
                 tidegate_runtime::warn!(pool = self.pool, endpoint = %self.target.id, reason, "{message}");
             }
+            let is_refused =
+                matches!(outcome, ProbeOutcome::Verdict { result: ProbeResult::Refused, .. });
             if let ProbeOutcome::Verdict { result, .. } = outcome {
                 tidegate_runtime::debug!(pool = self.pool, endpoint = %self.target.id, ?result, "probed");
                 // When the queue is full the checker waits, so that it probes no faster than the
@@ -53,8 +55,9 @@ impl<P: Prober> Checker<P> {
                     return;
                 }
             }
-            let earliest = (ended + self.pace.pause()).into_std();
-            let next = earliest.max((started + self.pace.after(kind)).into_std());
+            let due = (started + self.pace.after(kind)).into_std();
+            let earliest = (ended + self.pace.pause(is_refused)).into_std();
+            let next = earliest.max(due);
             tokio::select! {
                 biased;
                 () = sleep_until(next) => {}
@@ -88,7 +91,6 @@ fn new_warning<'a>(
 mod tests {
     use super::*;
     use std::time::Duration;
-    use tidegate_tier::event::ProbeResult;
 
     #[test]
     fn a_warning_is_logged_once_until_it_changes_or_comes_back() {

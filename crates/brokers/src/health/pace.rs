@@ -21,6 +21,7 @@ pub(super) struct ProbePace {
     fast_interval: Duration,
     rise: u32,
     fall: u32,
+    asks_api: bool,
     random: fastrand::Rng,
     settled: Option<OutcomeKind>,
     /// The kind of the last results if it differs from `settled`, and how many there were in a
@@ -35,6 +36,7 @@ impl ProbePace {
             fast_interval: settings.fast_interval.min(settings.interval),
             rise: settings.rise,
             fall: settings.fall,
+            asks_api: settings.api_check().is_some(),
             random,
             settled: None,
             candidate: None,
@@ -42,9 +44,18 @@ impl ProbePace {
     }
 
     /// The minimum time from the end of a probe to the start of the next. Each failed client
-    /// requests a re-check, and this limits the probes that result.
-    pub(super) fn pause(&self) -> Duration {
-        self.fast_interval / PAUSES_PER_FAST_INTERVAL
+    /// requests a re-check, and this limits the probes that result. Call it after
+    /// [`Self::after`].
+    ///
+    /// While a broker fails the HTTP check and is not down yet, the pause is HAProxy's: a whole
+    /// `fast_interval`. Otherwise a network fault of 7 s would close a pool that HAProxy keeps
+    /// open. `is_refused`: the MQTT port is closed, so the broker has to be down before it
+    /// starts.
+    pub(super) fn pause(&self, is_refused: bool) -> Duration {
+        match self.candidate {
+            Some((OutcomeKind::Down, _)) if self.asks_api && !is_refused => self.fast_interval,
+            _ => self.fast_interval / PAUSES_PER_FAST_INTERVAL,
+        }
     }
 
     /// Takes a result and returns the time from the start of that probe to the start of the next.
@@ -143,6 +154,23 @@ mod tests {
             let symbols: String =
                 results[1..].iter().map(|kind| symbol(pace.after(*kind))).collect();
             assert_eq!(symbols, expected, "{results:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_broker_that_begins_to_fail_the_http_check_gets_a_whole_pause() {
+        use OutcomeKind::{Down, Up};
+        for (asks_api, is_refused, expected_ms) in [
+            (true, false, [200, 1000, 1000, 200, 200, 200]),
+            (true, true, [200; 6]),
+            (false, false, [200; 6]),
+        ] {
+            let mut pace = ProbePace { asks_api, ..pace(7) };
+            let pauses_ms = [Up, Down, Down, Down, Up, Up].map(|kind| {
+                pace.after(kind);
+                pace.pause(is_refused).as_millis()
+            });
+            assert_eq!(pauses_ms, expected_ms, "{asks_api} {is_refused}");
         }
     }
 

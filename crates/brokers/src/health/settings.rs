@@ -9,6 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::health::probe_verdict::ApiCheck;
 
+/// How long after its API has opened EMQX 5.8.9 was seen to mishandle logins. A short
+/// `fast_interval` must not let clients in before that.
+const LOGINS_READY_AFTER: Duration = Duration::from_secs(2);
+
 /// `pools.NAME.health`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -18,9 +22,10 @@ pub struct Settings {
     /// 1h, default 2s.
     pub interval: Duration,
     /// `fast_interval`: between two probes while the verdict is changing; 50ms to `interval`,
-    /// default interval / 4, at least 50ms.
+    /// default `interval` for the http probe, and otherwise a quarter of it, at least 50ms.
     pub fast_interval: Duration,
-    /// `timeout`: limit for a whole probe, 10ms to 60s, default 1s.
+    /// `timeout`: limit for a whole probe, 10ms to 60s, default 1s; for the http probe
+    /// `interval`, if that is longer.
     pub timeout: Duration,
     /// `rise`: successful probes in a row that make a down endpoint up, 1 to 100, default 2. The
     /// first verdict of a new endpoint needs one probe.
@@ -51,7 +56,9 @@ impl Settings {
     pub fn api_check(&self) -> Option<ApiCheck> {
         let Probe::Http { port, .. } = self.probe else { return None };
         // HAProxy's time from the first good check to the last one that `rise` needs.
-        let rise_time = self.interval * self.rise.saturating_sub(1);
+        let pauses = self.rise.saturating_sub(1);
+        let least = LOGINS_READY_AFTER.min(self.interval * pauses);
+        let rise_time = least.max(self.fast_interval * pauses);
         Some(ApiCheck { port: port.unwrap_or(0), rise_time, timeout: self.timeout })
     }
 }
