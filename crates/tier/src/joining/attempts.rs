@@ -59,10 +59,21 @@ impl Attempts {
         Self { max, ..Self::default() }
     }
 
-    /// Whether the client gets another attempt. One that has closed may be gone, so it only goes on
-    /// after refused TCP connections.
+    /// Whether the client is treated as one that waits for its CONNACK. One that has published and
+    /// closed will not try again by itself, so it counts as waiting until a broker has read its
+    /// CONNECT. Its messages only go to the broker that accepts it.
+    pub fn is_waiting(&self, client: ClientState) -> bool {
+        match client {
+            ClientState::Connected => true,
+            ClientState::Published => self.ends.iter().all(|(_, end)| end.is_unread()),
+            ClientState::HalfClosed | ClientState::GivenUp(_) | ClientState::Gone => false,
+        }
+    }
+
+    /// Whether the client gets another attempt. One that does not wait may be gone, so it only goes
+    /// on after refused TCP connections.
     pub fn has_next(&self, client: ClientState) -> bool {
-        let may_go_on = client == ClientState::Connected
+        let may_go_on = self.is_waiting(client)
             || self.pauses == 0 && self.ends.iter().all(|(_, end)| *end == AttemptEnd::TcpRefused);
         may_go_on && !self.is_over() && self.counted < self.max
     }
@@ -218,9 +229,24 @@ mod tests {
     fn a_client_that_has_closed_only_goes_on_after_refused_tcp_connections() {
         let mut attempts = Attempts::new(5);
         attempts.record(endpoint(1), TcpRefused, TryAnotherBroker);
-        assert!(attempts.has_next(ClientState::Published));
+        assert!(attempts.has_next(ClientState::HalfClosed));
         attempts.record(endpoint(2), ClosedUnread, TryAnotherBroker);
-        assert!(!attempts.has_next(ClientState::Published) && attempts.has_next(Connected));
+        assert!(!attempts.has_next(ClientState::HalfClosed) && attempts.has_next(Connected));
+    }
+
+    #[test]
+    fn a_client_that_has_published_keeps_its_attempts_until_a_broker_reads_its_connect() {
+        use AttemptEnd::{ConnectTimeout, LateRefusal, Reset, SetupFailed};
+        for read in [BrokerBusy, Reset, LateRefusal, NoConnack] {
+            let mut attempts = Attempts::new(16);
+            for unread in [ConnectTimeout, TcpRefused, SetupFailed, ClosedUnread] {
+                attempts.record(endpoint(1), unread, TryAnotherBroker);
+                attempts.wait_again();
+                assert!(attempts.has_next(ClientState::Published), "{unread:?}");
+            }
+            attempts.record(endpoint(2), read, TryAnotherBroker);
+            assert!(!attempts.has_next(ClientState::Published) && attempts.has_next(Connected));
+        }
     }
 
     /// Records a failure in a pool with a `connack_timeout`.

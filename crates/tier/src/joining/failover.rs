@@ -60,6 +60,11 @@ impl AttemptEnd {
         matches!(self, Self::TcpRefused | Self::ConnectTimeout | Self::ClosedUnread)
     }
 
+    /// Whether the attempt has ended before a broker read the CONNECT.
+    pub const fn is_unread(self) -> bool {
+        self.may_be_restart() || matches!(self, Self::SetupFailed)
+    }
+
     /// Classifies a failure that came this long `after` the CONNECT.
     pub fn after_connect(failure: ConnectFailure, is_orderly_close: bool, after: Duration) -> Self {
         match failure {

@@ -167,7 +167,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             }
             request.unserved(UnservedCause::of(self.failures()), searcher.is_connected());
             let is_useless = is_final && !request.expects_fallback(searcher.pool);
-            if is_useless || !searcher.is_connected() || Instant::now() >= self.limits.deadline {
+            if is_useless || !self.is_waiting() || Instant::now() >= self.limits.deadline {
                 return outcome;
             }
             searcher.sleep(unserved::REPORT_INTERVAL).await;
@@ -205,6 +205,10 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             }
         }
         Err(self.refusal())
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.limits.attempts.is_waiting(self.searcher.client())
     }
 
     fn pick_request(&self) -> PickRequest<'_> {
@@ -388,9 +392,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     fn refusal(&self) -> JoinRefusal {
         let reply = self.refusals.reply.clone();
         let end = match (self.tried.last(), self.pick_error) {
-            _ if !self.searcher.is_connected() && reply.is_empty() => {
-                CloseReason::ClientGone.into()
-            }
+            _ if !self.is_waiting() && reply.is_empty() => CloseReason::ClientGone.into(),
             (Some(FailedAttempt { endpoint, failure }), _) => {
                 let cause = format!("{endpoint}: {}", failure.label());
                 ConnectionEnd::with(CloseReason::ConnectFailed, cause)
