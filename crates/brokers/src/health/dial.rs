@@ -206,17 +206,21 @@ pub(super) async fn send(
 pub(super) async fn close(mut stream: ProbeStream, deadline: &ProbeDeadline) {
     deadline
         .within_grace(async {
-            if stream.shutdown().await.is_err() {
-                return;
-            }
-            let mut buffer = [0; 512];
-            let mut left = DISCARD_BYTES_MAX;
-            while let Ok(count @ 1..) = stream.read(&mut buffer).await {
-                left = left.saturating_sub(count);
-                if left == 0 {
-                    return;
-                }
+            if stream.shutdown().await.is_ok() {
+                discard_to_end(&mut stream).await;
             }
         })
         .await;
+}
+
+/// Reads until the endpoint closes, or has sent [`DISCARD_BYTES_MAX`].
+pub(super) async fn discard_to_end(stream: &mut ProbeStream) {
+    let mut buffer = [0; 512];
+    let mut left = DISCARD_BYTES_MAX;
+    while let Ok(count @ 1..) = stream.read(&mut buffer).await {
+        left = left.saturating_sub(count);
+        if left == 0 {
+            return;
+        }
+    }
 }

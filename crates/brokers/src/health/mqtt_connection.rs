@@ -125,7 +125,8 @@ impl MqttConnection {
         Ok(length > 0)
     }
 
-    /// Closes in order, with a close frame in a WebSocket.
+    /// Closes in order, with a close frame in a WebSocket. The broker may close that first (RFC
+    /// 6455 §7.1.1): EMQX before 6.1.1 logs a crash if a FIN comes while it sends.
     pub(super) async fn close(mut self, deadline: &ProbeDeadline) {
         if let Some(frames) = &mut self.frames {
             let mut close_frame = Vec::new();
@@ -133,6 +134,7 @@ impl MqttConnection {
             if dial::send(&mut self.stream, &close_frame, deadline).await.is_err() {
                 return;
             }
+            deadline.within_grace(dial::discard_to_end(&mut self.stream)).await;
         }
         dial::close(self.stream, deadline).await;
     }
@@ -142,6 +144,20 @@ impl MqttConnection {
 mod tests {
     use super::*;
     use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_websocket_broker_gets_a_moment_to_close_first() {
+        let (near, mut far) = tokio::io::duplex(1024);
+        let mut connection = MqttConnection::over(ProbeStream::Right(Box::new(near)));
+        connection.frames = Some(Frames::client(fastrand::Rng::with_seed(1)));
+        let deadline = ProbeDeadline::start(Duration::from_secs(1));
+        let broker = async {
+            far.read_to_end(&mut Vec::new()).await.unwrap();
+            deadline.elapsed()
+        };
+        let ((), ended_after) = tokio::join!(connection.close(&deadline), broker);
+        assert_eq!(ended_after, Duration::from_millis(200));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn each_packet_of_a_write_gets_its_own_websocket_message() {
