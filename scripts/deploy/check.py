@@ -309,6 +309,7 @@ def check_helm(tidegate):
         releases.settings,
         releases.mutual_tls,
         releases.evacuations,
+        releases.fallback_path,
         releases.monitoring,
         releases.tokens,
     )

@@ -172,7 +172,7 @@ def settings() -> Iterator[str]:
     if str(numbers) != "[1000000, 1000000, 1000000, 2000000]":
         yield f"integers became {numbers}"
     yield from lost(listener | {"name": "mqtt", "bind": "0.0.0.0:1883"}, found["listeners"][0])
-    if emqx["health"] != {"probe": "http"}:
+    if emqx["health"] != {"probe": "http", "fallback_path": "/api/v5/status"}:
         yield f"null removes no key: {emqx['health']}"
 
 
@@ -207,6 +207,21 @@ def evacuations() -> Iterator[str]:
     ):
         if (found := configuration(render({"brokers": brokers}))["pools"]["emqx"].get("empty_evacuating_after")) != expected:
             yield f"with {brokers}, empty_evacuating_after is {found}"
+
+
+def fallback_path() -> Iterator[str]:
+    """Only the check of EMQX 5 and later gets that path. Another probe would refuse the key."""
+    for brokers, health, expected in (
+        ({"httpPort": 18084}, {}, "/api/v5/status"),
+        ({"httpPort": 8081}, {}, None),
+        ({"name": "vernemq", "probe": "http"}, {}, None),
+        ({}, {"probe": "mqtt"}, None),
+        ({}, {"path": "/ready"}, None),
+        ({}, {"fallback_path": ""}, ""),
+    ):
+        values = {"brokers": brokers, "settings": {"pools": {"emqx": {"health": health}}}}
+        if (found := configuration(render(values))["pools"]["emqx"]["health"].get("fallback_path")) != expected:
+            yield f"with {values}, health.fallback_path is {found}"
 
 
 def monitoring() -> Iterator[str]:

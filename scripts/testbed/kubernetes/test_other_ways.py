@@ -135,7 +135,7 @@ async def test_kustomize(fresh, tmp_path):
     for name, old, new in (
         ("kubernetes/brokers.yaml", "    apps.emqx.io/instance: emqx", f"    app.kubernetes.io/name: {brokers.NAME}"),
         (f"{base}/tidegate.toml", 'proxy_protocol = "v2"', ""),
-        (f"{base}/tidegate.toml", 'probe = "http"', 'probe = "mqtt"'),
+        (f"{base}/tidegate.toml", 'probe = "http", fallback_path = "/api/v5/status"', 'probe = "mqtt"'),
         ("kubernetes/deployment.yaml", "cpu: 500m", "cpu: 100m"),
     ):
         (deploy / name).write_text((deploy / name).read_text().replace(old, new))

@@ -27,6 +27,7 @@ health.fall = 2
 /// `routing.empty_after` is left out on purpose: the clients that it moves lose their sessions.
 /// `goodbye.except` is only described: a `[goodbye]` table here would take the pool's later keys.
 const EMQX: &str = r#"health.probe = "http" # asks port 18083 whether a node wants new clients
+health.fallback_path = "/api/v5/status" # asked after a 404. For EMQX 4, remove this line
 # Open-source EMQX before 5.9 logs a warning for that, hourly. health.path = "/status" avoids it.
 on_down = "keep" # when a host dies, the other EMQX nodes refuse its clients for two minutes
 

@@ -12,6 +12,11 @@
 {{- else -}}
 {{- $tables := include "tidegate.generated" . | fromYaml -}}
 {{- include "tidegate.merge" (list $tables (default dict .Values.settings)) -}}
+{{- /* Only for EMQX 5 and later: a broker with a name may be another one, and port 8081 is that of EMQX 4. */ -}}
+{{- $health := dig "pools" "emqx" "health" dict $tables -}}
+{{- if and (eq (toString $health.probe) "http") (empty (pick $health "path" "fallback_path")) (empty .Values.brokers.name) (ne (int $health.port) 8081) -}}
+{{- $_ := set $health "fallback_path" "/api/v5/status" -}}
+{{- end -}}
 # Made by the chart. config/tidegate.toml of the sources explains every key.
 {{- range $name, $table := omit $tables "listeners" "pools" }}
 
