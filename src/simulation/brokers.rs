@@ -4,6 +4,7 @@
 use super::devices::{Change, Device, Feed};
 use super::incidents::Incident;
 use super::logins::{LoginCounts, LoginDesk};
+use super::outages::timeline::{Port, PortState, Timeline};
 use super::subscribers::Subscribers;
 use super::threads::{Ms, now_ms};
 use parking_lot::Mutex;
@@ -127,6 +128,8 @@ pub(super) struct Brokers {
     pub(super) closed_apis: BTreeSet<usize>,
     /// The brokers whose HTTP API answers after the probe's timeout.
     pub(super) slow_apis: BTreeSet<usize>,
+    /// Faults of the ports, for which connects and probes take their time.
+    pub(super) timeline: Option<Timeline>,
     /// Since when the host of a broker has acknowledged nothing.
     pub(super) silent_hosts: BTreeMap<usize, Ms>,
     /// From a CONNECT to its CONNACK, and from our close to the broker's.
@@ -180,6 +183,12 @@ impl Brokers {
         } else {
             ProbeResult::Up(Duration::from_millis(1))
         }
+    }
+
+    /// What a new connection meets at the MQTT port by the timeline.
+    pub(super) fn mqtt_port(&self, broker: usize) -> PortState {
+        let timeline = self.timeline.as_ref();
+        timeline.map_or(PortState::Open, |timeline| timeline.state(broker, Port::Mqtt, now_ms()))
     }
 
     /// The broker that has accepted the device last.

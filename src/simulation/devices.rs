@@ -52,6 +52,8 @@ pub(super) struct Device {
     pub(super) patience: Option<Ms>,
     /// How it ends an attempt that it gives up. Paho's `disconnect()` sends a DISCONNECT first.
     pub(super) gives_up: LinkEnd,
+    /// The device publishes behind its CONNECT, and closes without waiting for the CONNACK.
+    pub(super) is_sensor: bool,
     /// From then on, every broker refuses its password.
     pub(super) expires_at: Ms,
     /// The device's password, unless that changes with each CONNECT.
@@ -73,6 +75,7 @@ impl Device {
             absence: Some((1000, 5000)),
             patience: None,
             gives_up: LinkEnd::Cut,
+            is_sensor: false,
             expires_at: Ms::MAX,
             token: 0,
         }

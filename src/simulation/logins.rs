@@ -3,6 +3,7 @@
 
 use super::brokers::{BrokerSide, Brokers, Link, LinkEnd};
 use super::incidents::{Admittance, BAD_PASSWORD, Incident};
+use super::outages::timeline::PortState;
 use super::threads::{Ms, SimulatedThread, now_ms, sleep_ms};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -194,6 +195,12 @@ async fn check(
         let conduct = desk.conduct.during.contains(&now_ms()).then(|| desk.conduct.clone());
         (conduct.unwrap_or_default(), Arc::clone(&desk.turn), latency)
     };
+    let port = brokers.lock().mqtt_port(link.broker);
+    match port {
+        PortState::Wrong => return Answer::Refused(Refusal::CloseUnread),
+        PortState::Slow(delay) => sleep_ms(delay).await,
+        _ => {}
+    }
     if conduct.hangs {
         wait_in_backlog(brokers, link.broker, conduct.during.end).await;
         let is_dropped = ended.has_changed().is_err();

@@ -8,7 +8,7 @@
 //! `incidents` and `subscribers` (the surroundings), `worker` and `process` (an
 //! instance), `plain` (the reference), `world` (what a test can do), `judge` (what was promised),
 //! `seeds`. Then the tests: `generated`, `floor`, `failover`, `admission`, `access_control`,
-//! `brakes`, `holds`, `jobs`, `limits`, `moves`, `scale`, `splits`, `starts`.
+//! `brakes`, `holds`, `jobs`, `limits`, `moves`, `outages`, `scale`, `splits`, `starts`.
 //!
 //! `scripts/sim.sh` runs them, and `TIDEGATE_SIM_SEED=17 scripts/sim.sh 1 no_promise` replays one
 //! seed.
@@ -29,6 +29,7 @@ mod limits;
 mod logins;
 mod moves;
 mod network;
+mod outages;
 mod plain;
 mod process;
 mod scale;

@@ -2,10 +2,10 @@
 //! upgrade.
 
 use super::brokers::{ZONES, broker_at, endpoint};
-use super::subscribers;
-use super::threads::{Role, SimulatedThread, sleep_ms};
+use super::threads::{Role, SimulatedThread, ms, now_ms, sleep_ms};
 use super::worker::Worker;
 use super::world::{Setup, World};
+use super::{outages, subscribers};
 use crate::admin::members::serve_members;
 use crate::admin::{self, AdminApi};
 use crate::app::assembly::{Assembly, will_host};
@@ -21,6 +21,7 @@ use crate::running::phase::InstancePhase;
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::PoolDependencies;
 use arc_swap::ArcSwap;
+use futures_util::FutureExt as _;
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -211,9 +212,6 @@ impl Starting {
         let host = will_host(vec![slot.clone()], Arc::clone(&connection_limit));
         let wills =
             Wills::spawn(config.goodbye.clone(), host, &Tasks::default().on(threads.wills.clone()));
-        let brokers = Arc::clone(&world.brokers);
-        let logs_in = world.setup.has_mqtt_probe;
-        let probe = move |endpoint| brokers.lock().probe(broker_at(endpoint), logs_in);
         let (brokers, outside) = (Arc::clone(&world.brokers), world.outside.clone());
         let dial = move |endpoint| subscribers::connect(&brokers, &outside, broker_at(endpoint));
         let active = watch::Sender::new(ActiveConfig::new(&config, None));
@@ -221,7 +219,7 @@ impl Starting {
             resolver: Arc::new(ArcSwap::from_pointee(Resolver::new(&config.dns))),
             own: OwnSockets::new([]),
             active_config: active.subscribe(),
-            prober: Some(VirtualProber(Arc::new(probe))),
+            prober: Some(prober(world, &config)),
             dialer: Some(Arc::new(dial)),
             tasks: Tasks::default().on(threads.control.clone()),
         };
@@ -270,6 +268,32 @@ impl Starting {
         let bound = Mutex::new(Some(cluster.addr()));
         Process { world, number, threads, worker, api, lifecycle, upgrader, cluster_tasks, bound }
     }
+}
+
+/// A probe ends at once, unless the brokers follow a timeline.
+fn prober(world: &World, config: &Config) -> VirtualProber {
+    let brokers = Arc::clone(&world.brokers);
+    let logs_in = world.setup.has_mqtt_probe;
+    let health = &config.pools.iter().find(|one| one.pool.name == POOL).unwrap().health;
+    let is_http = health.api_check().is_some();
+    let timeout = ms(health.timeout);
+    VirtualProber(Arc::new(move |endpoint| {
+        let brokers = brokers.lock();
+        let broker = broker_at(endpoint);
+        let (end, result) = match &brokers.timeline {
+            Some(timeline) => {
+                outages::probe::probe(timeline, broker, is_http, now_ms()..now_ms() + timeout)
+            }
+            None => (now_ms(), brokers.probe(broker, logs_in)),
+        };
+        let delayed = async move {
+            if end > now_ms() {
+                sleep_ms(end - now_ms()).await;
+            }
+            result
+        };
+        delayed.boxed()
+    }))
 }
 
 /// The listener's pool, and its fallback if it has one.

@@ -5,7 +5,8 @@ use super::brokers::{BrokerSide, Link, LinkEnd, broker_at};
 use super::devices::Feed;
 use super::incidents::BAD_PASSWORD;
 use super::logins::{Answer, Login, NOT_AUTHORIZED, Refusal};
-use super::threads::{Ms, SimulatedThread, charge, now_ms, sleep_ms, time_in_queue};
+use super::outages::timeline::{Port, PortState};
+use super::threads::{Ms, SimulatedThread, charge, ms, now_ms, sleep_ms, time_in_queue};
 use super::world::{ClientSide, World};
 use crate::process::upgrade::migration::CountOverlap;
 use futures_util::FutureExt as _;
@@ -114,6 +115,9 @@ impl Worker {
             link: Link { began_at, ..Link::new(client.device, 0, self.process, connection.key()) },
         };
         let client_end = async {
+            if device.is_sensor {
+                return ClientEnd::Closed(SentAhead::Publish);
+            }
             client.give_up().await;
             ClientEnd::Closed(match device.gives_up {
                 LinkEnd::InOrder => SentAhead::Disconnect,
@@ -214,6 +218,30 @@ struct SimulatedLink {
     is_watched: Option<Arc<()>>,
 }
 
+impl SimulatedDialer<'_> {
+    async fn connect(&self, broker: usize, deadline: Instant) -> Result<(), ConnectFailure> {
+        let gives_up_at = deadline.min(Instant::now() + self.connect_timeout);
+        let during = now_ms()..now_ms() + ms(gives_up_at - Instant::now());
+        let (end, port) = {
+            let brokers = self.world.brokers.lock();
+            match &brokers.timeline {
+                Some(timeline) => timeline.connect(broker, Port::Mqtt, during),
+                None if brokers.unreachable.contains(&broker) => (during.end, PortState::Silent),
+                None if brokers.down.contains(&broker) => (during.start, PortState::Refused),
+                None => (during.start, PortState::Open),
+            }
+        };
+        if port == PortState::Silent {
+            sleep_until(gives_up_at).await;
+            return Err(ConnectFailure::DialTimeout);
+        }
+        if end > now_ms() {
+            sleep_ms(end - now_ms()).await;
+        }
+        if port == PortState::Refused { Err(ConnectFailure::TcpRefused) } else { Ok(()) }
+    }
+}
+
 impl Dialer for SimulatedDialer<'_> {
     type Link = SimulatedLink;
 
@@ -233,14 +261,9 @@ impl Dialer for SimulatedDialer<'_> {
         let paced = self.paced_from.lock().take().map_or(0, |from| now_ms() - from);
         sleep_ms(1).await;
         let broker = broker_at(endpoint);
-        if self.world.brokers.lock().unreachable.contains(&broker) {
-            sleep_until((Instant::now() + self.connect_timeout).min(*deadline)).await;
+        if let Err(failure) = self.connect(broker, *deadline).await {
             *self.first_attempt_from.lock() = None;
-            return Err(ConnectFailure::DialTimeout);
-        }
-        if self.world.brokers.lock().down.contains(&broker) {
-            *self.first_attempt_from.lock() = None;
-            return Err(ConnectFailure::TcpRefused);
+            return Err(failure);
         }
         Ok(SimulatedLink { broker, paced, login: None, side: None, is_watched: None })
     }

@@ -156,6 +156,8 @@ pub(super) struct World {
     pub(super) away: AtomicUsize,
     /// Connections that devices have opened.
     pub(super) attempts: AtomicU32,
+    /// The devices whose CONNACK has come while they, or their messages, waited for it.
+    pub(super) served: Mutex<BTreeSet<usize>>,
     proxies: Mutex<Vec<Arc<PlainProxy>>>,
 }
 
@@ -182,6 +184,7 @@ impl ClientSide {
         if is_waiting {
             self.stage = ClientStage::Connected(link);
             self.world.away.fetch_sub(1, Relaxed);
+            self.world.served.lock().insert(self.device);
         }
         is_waiting
     }
@@ -250,6 +253,7 @@ impl World {
             losses: Mutex::default(),
             away: AtomicUsize::new(0),
             attempts: AtomicU32::new(0),
+            served: Mutex::default(),
             proxies: Mutex::default(),
         })
     }

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 const KNOWN_FAILURES: &str = "src/simulation/known_failures.txt";
 
 /// The tests that read the list. Each is a part of one test's name, and of no other's.
-const TESTS: [&str; 10] = [
+const TESTS: [&str; 11] = [
     "a_flaw",
     "no_arrivals",
     "no_brake",
@@ -19,6 +19,7 @@ const TESTS: [&str; 10] = [
     "no_failover",
     "no_fleet",
     "no_incident",
+    "no_outage",
     "no_promise",
     "no_start",
     "the_judge_passes",

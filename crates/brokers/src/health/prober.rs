@@ -4,6 +4,7 @@ use super::dial::{ConnectOptions, ProbeDeadline};
 use super::http::HttpProbe;
 use super::outcome::ProbeOutcome;
 use super::{MqttLogin, Probe, Settings, addresses, http, mqtt, tcp};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::fmt;
 use std::net::SocketAddr;
@@ -21,7 +22,9 @@ pub(super) trait Prober: Send + Sync + 'static {
 
 /// Answers probes without a network, for the simulation.
 #[derive(Clone)]
-pub struct VirtualProber(pub Arc<dyn Fn(EndpointId) -> ProbeResult + Send + Sync>);
+pub struct VirtualProber(
+    pub Arc<dyn Fn(EndpointId) -> BoxFuture<'static, ProbeResult> + Send + Sync>,
+);
 
 impl fmt::Debug for VirtualProber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -31,7 +34,7 @@ impl fmt::Debug for VirtualProber {
 
 impl Prober for VirtualProber {
     async fn probe(&self, target: &Target) -> ProbeOutcome {
-        self.0(target.id).into()
+        self.0(target.id).await.into()
     }
 }
 

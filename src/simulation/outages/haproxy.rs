@@ -1,0 +1,150 @@
+//! The reference: which clients HAProxy serves in a timeline.
+//!
+//! It has `balance leastconn`, `timeout connect 2s`, `retries 3` and `option redispatch 1`. The
+//! model draws no lots. It considers every phase of the health checks and every choice between
+//! brokers, and so tells what is certain. `scripts/testbed.sh outages` compares it with the real
+//! HAProxy.
+
+use super::timeline::{CALM, Port, PortState, Timeline};
+use crate::simulation::threads::Ms;
+use serde::Serialize;
+use std::ops::Range;
+
+const CONNECT_TIMEOUT: Ms = 2000;
+const RETRIES: u32 = 3;
+
+/// The pause after a refused connect, which HAProxy calls turn-around.
+const TURN_AROUND: Ms = 1000;
+
+/// The distance between the phases that are tried.
+const PHASE_STEP: usize = 10;
+
+/// The options of a `server` line, in HAProxy's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Check {
+    /// `option httpchk` on the API's port, instead of a connect to the MQTT port.
+    pub(super) is_http: bool,
+    /// Also the timeout of a check.
+    pub(super) inter: Ms,
+    pub(super) fastinter: Option<Ms>,
+    pub(super) rise: u32,
+    pub(super) fall: u32,
+}
+
+impl Check {
+    pub(super) const HTTP: Self =
+        Self { is_http: true, inter: 2000, fastinter: None, rise: 2, fall: 3 };
+    pub(super) const TCP: Self = Self { is_http: false, ..Self::HTTP };
+
+    /// Returns when the check that begins `at` ends, and whether it passes.
+    fn run(self, timeline: &Timeline, broker: usize, at: Ms) -> (Ms, bool) {
+        let during = at..at + self.inter;
+        if self.is_http {
+            let (end, state) = timeline.request(broker, during);
+            (end, state == PortState::Open)
+        } else {
+            let (end, state) = timeline.connect(broker, Port::Mqtt, during);
+            (end, !matches!(state, PortState::Refused | PortState::Silent))
+        }
+    }
+
+    /// The spans in which the broker is down, if a check begins at `first`.
+    fn down_spans(self, timeline: &Timeline, broker: usize, first: Ms) -> Vec<Range<Ms>> {
+        let mut spans = Vec::new();
+        let mut down_since = None;
+        let mut contrary_checks = 0;
+        let mut next = first;
+        while next < timeline.end() || down_since.is_some() {
+            let (end, has_passed) = self.run(timeline, broker, next);
+            contrary_checks =
+                if has_passed == down_since.is_some() { contrary_checks + 1 } else { 0 };
+            match down_since {
+                None if contrary_checks == self.fall => {
+                    down_since = Some(end);
+                    contrary_checks = 0;
+                }
+                Some(since) if contrary_checks == self.rise => {
+                    spans.push(since..end);
+                    down_since = None;
+                    contrary_checks = 0;
+                }
+                _ => {}
+            }
+            // HAProxy counts the interval from the end of a check.
+            next = end + self.fastinter.filter(|_| contrary_checks > 0).unwrap_or(self.inter);
+        }
+        spans
+    }
+}
+
+/// What happens to a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Served,
+    Lost,
+    /// Chance decides.
+    Either,
+}
+
+impl Fate {
+    /// The fate of a client that may have any of these.
+    pub(super) fn any_of(fates: impl Iterator<Item = Self>) -> Self {
+        fates.reduce(|one, other| if one == other { one } else { Self::Either }).expect("a fate")
+    }
+}
+
+pub(super) struct Haproxy<'a> {
+    timeline: &'a Timeline,
+    /// By broker, and then by the phase of its checks.
+    down_spans: Vec<Vec<Vec<Range<Ms>>>>,
+}
+
+impl<'a> Haproxy<'a> {
+    pub(super) fn new(timeline: &'a Timeline, brokers: usize, check: Check) -> Self {
+        let phases = (CALM..CALM + check.inter).step_by(PHASE_STEP);
+        let of_broker = |broker| {
+            let firsts = phases.clone().map(|next| next.checked_sub(check.inter).unwrap_or(next));
+            firsts.map(|first| check.down_spans(timeline, broker, first)).collect()
+        };
+        Self { timeline, down_spans: (0..brokers).map(of_broker).collect() }
+    }
+
+    /// The fate of a client that connects `at` this time. It makes no difference whether the client
+    /// waits for its CONNACK.
+    pub(super) fn fate(&self, at: Ms) -> Fate {
+        self.attempt(at, None, RETRIES)
+    }
+
+    fn is_down_by_phase(&self, broker: usize, at: Ms) -> impl Iterator<Item = bool> {
+        self.down_spans[broker].iter().map(move |spans| spans.iter().any(|span| span.contains(&at)))
+    }
+
+    /// `failed`: the broker of the last attempt, which is only taken if no other one is up.
+    fn attempt(&self, at: Ms, failed: Option<usize>, retries: u32) -> Fate {
+        let brokers = 0..self.down_spans.len();
+        let surely_up: Vec<_> =
+            brokers.clone().filter(|one| !self.is_down_by_phase(*one, at).any(|is| is)).collect();
+        let has_other = surely_up.iter().any(|one| Some(*one) != failed);
+        let choices = brokers
+            .filter(|one| !self.is_down_by_phase(*one, at).all(|is| is))
+            .filter(|one| !has_other || Some(*one) != failed);
+        let fates = choices.map(|broker| self.connect(broker, at, retries));
+        Fate::any_of(fates.chain(surely_up.is_empty().then_some(Fate::Lost)))
+    }
+
+    fn connect(&self, broker: usize, at: Ms, retries: u32) -> Fate {
+        let (end, state) = self.timeline.connect(broker, Port::Mqtt, at..at + CONNECT_TIMEOUT);
+        let pauses: &[Ms] = match state {
+            PortState::Open | PortState::Slow(_) => return Fate::Served,
+            PortState::Wrong => return Fate::Lost,
+            _ if retries == 0 => return Fate::Lost,
+            PortState::Silent => &[0],
+            PortState::Refused if self.down_spans.len() == 1 => &[TURN_AROUND],
+            // Whether it pauses before another broker depends on its version.
+            PortState::Refused => &[0, TURN_AROUND],
+        };
+        Fate::any_of(
+            pauses.iter().map(|pause| self.attempt(end + pause, Some(broker), retries - 1)),
+        )
+    }
+}
