@@ -347,6 +347,16 @@ command_names() {
         python3 -u -m testbed.names "$@"
 }
 
+# Checks the model of HAProxy in the simulation of outages against the real HAProxy.
+#
+#   testbed.sh outages [SEED]... [--jobs N]     about four minutes; needs the right to network namespaces
+#
+# Exits with 0 if each client has the fate that the model predicts, with 1 if one has not, and with 2 if there is no result.
+command_outages() {
+    need haproxy=haproxy python3=python3 ip=iproute2 nft=nftables setpriv=util-linux || exit 2
+    exec python3 -u -m testbed.outages "$@"
+}
+
 # Opens the status page of a running tier in Chromium, and tests what it shows.
 #
 #   testbed.sh page [PYTEST OPTION]...

@@ -240,6 +240,8 @@ run_closes() { testbed compare closes 1 "$(seeds 2)"; }
 
 run_separate() { isolated compare separate "$(seeds 20)"; }
 
+run_outages() { isolated outages; }
+
 run_distance() {
     requires /dev/net/tun test -w /dev/net/tun || return 0
     isolated distance

@@ -18,9 +18,14 @@ async def add(*rules: str) -> str:
     if not has_own_namespace():
         raise SetupError("firewall rules need the right to a network namespace")
     table = f"ip testbed{next(_table_numbers)}"
-    chain = f"add table {table}; add chain {table} in {{ type filter hook input priority 0; }}"
-    await run("nft", "; ".join([chain, *(f"add rule {table} in {rule}" for rule in rules)]))
+    await replace(table, *rules)
     return table
+
+
+async def replace(table: str, *rules: str) -> None:
+    """Makes these the only rules of the table, in one step."""
+    chain = f"add table {table}; add chain {table} in {{ type filter hook input priority 0; }}; flush table {table}"
+    await run("nft", "; ".join([chain, *(f"add rule {table} in {rule}" for rule in rules)]))
 
 
 @contextlib.asynccontextmanager
