@@ -1,11 +1,11 @@
 """Lets a mosquitto pass for an EMQX node: the node's HTTP API, and a listener that can close its clients as an evacuation does."""
 
 import asyncio
-import base64
 import contextlib
 import json
 import socket
 
+from .emqx_answers import AVAILABILITY, METRICS, REBALANCE_STATUS, STATUS_PATHS, basic_authorization
 from .proxy_header import read_header
 from .stream import Stream, Transport
 
@@ -14,14 +14,15 @@ CHUNK_BYTES = 65536
 
 
 class EmqxNode:
-    """The paths and answers are those of EMQX 5.9. `api_key` is KEY:SECRET."""
+    """Answers like open-source EMQX 5.8.9, or with `can_evacuate` like 5.9. `api_key` is KEY:SECRET."""
 
-    def __init__(self, mosquitto_host: str, api_key: str) -> None:
+    def __init__(self, mosquitto_host: str, api_key: str, can_evacuate: bool = False) -> None:
         self.is_evacuating = False
         # The client's address in each PROXY header.
         self.sources: list[str] = []
         self._mosquitto_host = mosquitto_host
-        self._authorization = b"Basic " + base64.b64encode(api_key.encode())
+        self._authorization = basic_authorization(api_key).encode()
+        self._can_evacuate = can_evacuate
         self._servers: list[asyncio.Server] = []
         self._connections: set[asyncio.StreamWriter] = set()
 
@@ -55,17 +56,23 @@ class EmqxNode:
 
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
-            status, body = self._response(await reader.readuntil(b"\r\n\r\n"))
+            status, body = self.response(await reader.readuntil(b"\r\n\r\n"))
             writer.write(f"HTTP/1.1 {status} -\r\ncontent-length: {len(body)}\r\nconnection: close\r\n\r\n{body}".encode())
 
-    def _response(self, request: bytes) -> tuple[int, str]:
-        if b"/load_rebalance/availability_check " in request:
+    def response(self, request: bytes) -> tuple[int, str]:
+        """Returns the status and the body for the head of an HTTP request."""
+        path = request.split()[1].decode()
+        if path in STATUS_PATHS:
+            return 200, "emqx is running"
+        if path == METRICS:
+            return 200, "emqx_vm_cpu_use 10\n"
+        if not self._can_evacuate or path not in (AVAILABILITY, REBALANCE_STATUS):
+            return 404, "{}"
+        if path == AVAILABILITY:
             return 503 if self.is_evacuating else 200, "{}"
         if self._authorization not in request:
             return 401, "{}"
-        if b"/load_rebalance/status " in request:
-            return 200, json.dumps({"status": "enabled", "process": "evacuation"} if self.is_evacuating else {"status": "disabled"})
-        return 200, "emqx_vm_cpu_use 10\n"
+        return 200, json.dumps({"status": "enabled", "process": "evacuation"} if self.is_evacuating else {"status": "disabled"})
 
 
 async def _copy(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:

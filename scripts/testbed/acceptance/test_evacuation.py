@@ -5,6 +5,8 @@ import json
 
 import pytest
 
+from ..emqx_answers import AVAILABILITY, REBALANCE_STATUS
+from ..emqx_node import EmqxNode
 from ..stream import Target
 from ..subscribers import Subscribers
 from .bed import TIER, A, B, C, D, configure, endpoint, eventually, throughout, until_endpoint, until_up
@@ -19,8 +21,6 @@ health = {{ probe = "http", interval = "1s", headers = {{ asked-by = "$name" }} 
 """
 EMPTIES = 'empty_evacuating_after = "1s"\n'
 API_KEY = 'load = { token_file = "emqx.token" }\n'
-# KEY:SECRET
-AUTHORIZATION = b"Basic S0VZOlNFQ1JFVA=="
 
 
 class Node(Link):
@@ -34,6 +34,7 @@ class Node(Link):
         self.seen_by = b"lb-"
         # The API key has the scope `cluster_operations`, which EMQX demands if it has scopes (emqx_node_rebalance_api.erl).
         self.has_scope = True
+        self._usual = EmqxNode(D, "KEY:SECRET", can_evacuate=True)
 
     async def start(self, bed):
         bed.cleanup.callback((await asyncio.start_server(self._answer, self.host, 18083)).close)
@@ -41,14 +42,14 @@ class Node(Link):
 
     async def _answer(self, reader, writer):
         request = await reader.readuntil(b"\r\n\r\n")
-        if b"/availability_check " in request:
-            status, body = 503 if self.process and b"asked-by: " + self.seen_by in request else 200, "{}"
-        elif AUTHORIZATION not in request:
-            status, body = 401, "{}"
-        elif b"/load_rebalance/status " in request:
-            status, body = 200 if self.has_scope else 403, json.dumps({"status": "enabled", "process": self.process})
-        else:
-            status, body = 200, "emqx_vm_cpu_use 10\n"
+        status, body = self._usual.response(request)
+        if AVAILABILITY.encode() in request and self.process and b"asked-by: " + self.seen_by in request:
+            status = 503
+        elif REBALANCE_STATUS.encode() in request and status == 200:
+            if not self.has_scope:
+                status = 403
+            elif self.process:
+                body = json.dumps({"status": "enabled", "process": self.process})
         writer.write(f"HTTP/1.1 {status} -\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
         writer.close()
 

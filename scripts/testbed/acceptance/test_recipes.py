@@ -71,7 +71,7 @@ def follow_the_guide(host):
 async def start_emqx(bed):
     await run("mosquitto_passwd", "-c", "-b", str(bed.folder / "passwords"), "tidegate", bed.read("probe.password").strip())
     await bed.mosquitto(*BROKERS, settings=("password_file $folder/passwords",))
-    nodes = [EmqxNode(address, bed.read("emqx.token").strip()) for address in BROKERS]
+    nodes = [EmqxNode(address, bed.read("emqx.token").strip(), can_evacuate=True) for address in BROKERS]
     for address, node in zip(BROKERS, nodes, strict=True):
         bed.cleanup.callback(node.stop)
         await node.serve_api(socket.create_server((address, API_PORT)))

@@ -13,7 +13,7 @@ from ..stream import Target
 from ..subscribers import Subscribers
 from .lab import BROKERS, INSTANCES
 from .pages import Section
-from .recipe import Recipe
+from .recipe import Recipe, with_settings
 from .shell import Shell
 
 PAGE = "5-emqx.md"
@@ -27,7 +27,7 @@ class EmqxLab:
     def __init__(self, folder: Path, shell: Shell) -> None:
         self._folder, self._shell = folder, shell
         self._cluster = Broker(NODES, folder)
-        self._nodes = {host: EmqxNode(host, API_KEY) for host in NODES}
+        self._nodes = {host: EmqxNode(host, API_KEY, can_evacuate=True) for host in NODES}
         self._devices = Subscribers("meter", [Target(host, source=DEVICE_ADDRESS) for host in INSTANCES.values()])
         self.preparations: dict[str, Callable[[Section], Awaitable[None]]] = {
             "Write the files for EMQX": self._replace_first_tier,
@@ -64,16 +64,9 @@ class EmqxLab:
         await self._shell.output_of(section.blocks["sh"])
 
     async def _apply(self, section: Section) -> None:
-        """Each line of the section's example replaces the line with its key. A comment has to be that very line."""
         for name in INSTANCES:
             file = self._folder / "tier" / f"{name}.toml"
-            text = file.read_text()
-            for line in section.blocks["toml"].splitlines():
-                key, _, _ = line.partition(" = ")
-                text, count = re.subn(rf"^(#{re.escape(line)}|{re.escape(key)} = .*)$", line, text, flags=re.MULTILINE)
-                if count != 1:
-                    raise SetupError(f"{file.name} has {count} places for: {line}")
-            file.write_text(text)
+            file.write_text(with_settings(file.read_text(), section.blocks["toml"]))
         await self._shell.output_of("tidegate reload --all")
 
     async def _probe_routing(self, section: Section) -> None:

@@ -41,3 +41,13 @@ class Recipe:
         if found := re.findall(pattern, self.text):
             return found
         raise SetupError(f'the section "{self.heading}" lacks: {pattern}')
+
+
+def with_settings(config: str, example: str) -> str:
+    """Each line of an example replaces the line with its key in a file of `init`. A comment has to be that very line."""
+    for line in example.splitlines():
+        key, _, _ = line.partition(" = ")
+        config, count = re.subn(rf"^(#{re.escape(line)}|{re.escape(key)} = .*)$", line, config, flags=re.MULTILINE)
+        if count != 1:
+            raise SetupError(f"the file has {count} places for: {line}")
+    return config

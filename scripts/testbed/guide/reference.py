@@ -148,7 +148,7 @@ RECIPES = {
 
 async def _start_emqx(lab: TwoPortLab) -> dict[str, EmqxNode]:
     await lab.start_cluster(NODES)
-    nodes = {host: EmqxNode(host, API_KEY) for host in NODES}
+    nodes = {host: EmqxNode(host, API_KEY, can_evacuate=True) for host in NODES}
     for host, node in nodes.items():
         await node.serve_api(socket.create_server((host, API_PORT)))
     await lab.start_tier()

@@ -55,7 +55,7 @@ async def start_nodes(site: Installation, *more_pods: str) -> dict[str, EmqxNode
     assert await until(lambda: len(site.brokers.running()) == 3 + len(more_pods), TIMEOUT_S), await site.namespace.describe()
     nodes = {}
     for pod in await site.namespace.pods(brokers.NAME):
-        node = nodes[pod["metadata"]["name"]] = EmqxNode(pod["status"]["podIP"], API_KEY)
+        node = nodes[pod["metadata"]["name"]] = EmqxNode(pod["status"]["podIP"], API_KEY, can_evacuate=True)
         await node.serve_api(await listen_in(pod, API_PORT))
         await node.serve_mqtt(await listen_in(pod, PORT), expects_proxy_header=True)
     return nodes
