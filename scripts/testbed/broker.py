@@ -81,6 +81,13 @@ class Broker:
         """Returns the client id of each CONNECT that it has accepted."""
         return re.findall(r"New client connected from \S+ as (\S+)", self._log.read_text(errors="replace"))
 
+    def takeovers(self) -> list[str]:
+        """Returns the client id of each connection that a new one has replaced.
+
+        EMQX publishes the will of such a connection, but mosquitto does not if the session is persistent.
+        """
+        return re.findall(r"Client (\S+) already connected", self._log.read_text(errors="replace"))
+
     async def _is_running(self) -> bool:
         """It logs this when all listeners are open."""
         return bool(self._process and re.search(r"mosquitto version \S+ running", self._process.output()))

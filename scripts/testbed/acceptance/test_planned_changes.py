@@ -8,6 +8,9 @@ import signal
 
 import pytest
 
+from ..connection import Connection
+from ..mqtt import Connect
+from ..stream import Target
 from .bed import HAPROXY_DEFAULTS, PROXY, TIER, A, B, C, eventually, start, until_up
 from .fleet import Fleet
 
@@ -41,7 +44,7 @@ def away_s(quick):
 
 @pytest.fixture(autouse=True)
 async def cluster(bed, ca):
-    await bed.mosquitto(A, B, C)
+    return await bed.mosquitto(A, B, C)
 
 
 @pytest.fixture
@@ -91,6 +94,21 @@ async def level_the_brokers(tier, fleet):
     print(await lb.command("pools"))
 
 
+def wills_of_emqx(cluster, fleet):
+    """Returns the devices whose new connection reached the broker before the DISCONNECT of their old one."""
+    takeovers = cluster.takeovers()
+    return [client.id for client in fleet.clients if client.kind.has_will and client.id in takeovers]
+
+
+async def test_a_takeover_counts_as_a_will_of_emqx(bed, cluster, tier):
+    """mosquitto publishes no will here, so the test below would otherwise pass with a DISCONNECT that comes too late."""
+    fleet = await connected(bed, TIER, 1, away_s=(0, 0))
+    (device,) = fleet.clients
+    (await Connection.open(await Target(B).open(), Connect(device.id, keeps_session=True))).close()
+    await eventually(lambda: fleet.reconnects)
+    assert wills_of_emqx(cluster, fleet) == [device.id]
+
+
 async def until_ended(process):
     await eventually(lambda: process.exit_code is not None, within_s=120)
 
@@ -99,13 +117,14 @@ async def until_ended(process):
 @pytest.mark.timed
 # `level` ends within two connections only with prompt news between members.
 @pytest.mark.alone
-async def test_planned_changes_publish_no_will_and_lose_no_message(bed, tier, away_s, quick):
+async def test_planned_changes_publish_no_will_and_lose_no_message(bed, cluster, tier, away_s, quick):
     """In one row, so that connections which were taken over are closed as well."""
     fleet = await connected(bed, TIER, 120 if quick else 1000, away_s)
     for change in (restart_each_instance, upgrade_all_instances_at_once, empty_each_broker, level_the_brokers):
         before = fleet.reconnects
         await change(tier, fleet)
         assert await fleet.wills(tier) == [], change.__name__
+        assert wills_of_emqx(cluster, fleet) == [], change.__name__
         await fleet.assert_no_message_is_missing()
         print(f"\n{change.__name__}: {fleet.reconnects - before} reconnects of {len(fleet.clients)} clients, no will, no message lost")
         assert fleet.reconnects > before
