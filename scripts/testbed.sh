@@ -201,6 +201,26 @@ command_dockerfile() {
     exec python3 -m pytest --verbose "$scripts_dir/testbed/containers/test_dockerfile.py" "$@"
 }
 
+# Runs a tier in front of real EMQX nodes in containers, through moves, restarts and faults. Needs a Docker engine on this host.
+#
+#   testbed.sh emqx [PYTEST OPTION]...     all scenarios, or a selection such as -k power_cut; --collect-only lists them
+#
+# EMQX_IMAGE is the image of the nodes, by default emqx/emqx:5.8.9. Their network is internal, and their telemetry is off.
+# A version that forms no cluster without a licence runs as one node, and the scenarios that need more are skipped.
+# Exits with 0 if all scenarios pass, with 1 if one fails, and with 2 if the image is missing.
+command_emqx() {
+    export EMQX_IMAGE=${EMQX_IMAGE:-emqx/emqx:5.8.9}
+    prepare_containers
+    if ! docker image inspect "$EMQX_IMAGE" >/dev/null 2>&1; then
+        printf 'the engine lacks the image of EMQX. Run "docker pull %s", or set EMQX_IMAGE to an image that it has\n' "$EMQX_IMAGE" >&2
+        exit 2
+    fi
+    find_programs
+    TIDEGATE=$(realpath "$(command -v "$TIDEGATE")")
+    build_images nft_image mosquitto_image emqx_image
+    exec python3 -m pytest --verbose --capture=no "$scripts_dir/testbed/emqx" "$@"
+}
+
 # Measures how evenly connections are balanced, with real instances, fake brokers and clients. Draws a chart of each run.
 #
 #   testbed.sh fairness [--quick] [--local] [--haproxy] [--out FOLDER] [RUN...]
@@ -295,7 +315,6 @@ command_libraries() {
     command -v node >/dev/null || { printf 'missing, install it first: nodejs\n' >&2 && exit 2; }
     need /usr/include/mosquitto.h=libmosquitto-dev /usr/include/MQTTAsync.h=libpaho-mqtt-dev /usr/share/nodejs/mqtt=node-mqtt
     need_python
-    need_python "$scripts_dir/testbed/programs/requirements.txt"
 
     export LIBRARIES=$target_dir/libraries CPATH=$TIDEGATE_TOOLS_ROOT/usr/include LIBRARY_PATH=$LD_LIBRARY_PATH
     export NODE_PATH=/usr/share/nodejs:/usr/lib/nodejs:$TIDEGATE_TOOLS_ROOT/usr/share/nodejs

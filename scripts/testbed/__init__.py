@@ -7,7 +7,7 @@ The parts:
     subscribers                 clients that subscribe to one topic and connect again; counts missed messages and wills
     process, broker, firewall   child processes; mosquitto; faults of the network
     fake_broker, proxy_header   a broker with faults, and the headers that it reads
-    emqx_node                   lets a mosquitto pass for a node of EMQX
+    emqx_node, emqx_answers     lets a mosquitto pass for a node of EMQX; what the API of a real one answers
     instance, certificates      one tidegate with its API and commands; a certificate authority
     tier, closes                what a tier of balancers can do, which tidegate and haproxy implement; the kinds of planned close
     ledger                      the record of connections, logins, messages and wills
@@ -32,6 +32,7 @@ scripts/testbed.sh lists and runs the commands. Their modules, and those that on
     bench/       bench, instructions
     experiments/ fairness, storm, scale, split, ports, cluster-cost
     containers/  cluster, memory      also for scripts/package/test-deb.sh
+    emqx/        emqx                 real EMQX nodes in containers
     test_page    page
     guide/       guide
     nemesis      soak                 faults, invariants, resources

@@ -29,6 +29,8 @@ class Instance:
         self.name, self.host = name, host
         self.admin_port = admin_port
         self.config, self.log = folder / f"{name}.toml", folder / f"{name}.log"
+        # Only for an admin API that demands a token.
+        self.token_file: Path | None = None
         # The latest one last.
         self.processes: list[Process] = []
 
@@ -63,7 +65,8 @@ class Instance:
         return json.loads(result.stdout)
 
     def command_line(self, *arguments: str) -> list[str]:
-        return [binary(), "--admin", f"http://{self.host}:{self.admin_port}", *arguments]
+        token = ["--token-file", str(self.token_file)] if self.token_file else []
+        return [binary(), "--admin", f"http://{self.host}:{self.admin_port}", *token, *arguments]
 
     # These raise OSError if the API does not answer.
 
@@ -95,7 +98,7 @@ class Instance:
         return round(sum(float(value) for own, value in samples if all(f'{key}="{text}"' in own for key, text in labels.items())))
 
     async def request(self, path: str) -> tuple[int, bytes]:
-        return await http_get(self.host, self.admin_port, path)
+        return await http_get(self.host, self.admin_port, path, self.token_file.read_text() if self.token_file else None)
 
 
 async def http_get(host: str, port: int, path: str, token: str | None = None) -> tuple[int, bytes]:

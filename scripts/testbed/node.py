@@ -56,7 +56,10 @@ class Node:
         asyncio.get_running_loop().add_reader(self._listener.fileno(), self._accept, self._listener)
 
     def kill(self) -> None:
-        """Closes all its sockets. The cluster publishes the wills of its clients."""
+        """Closes all its sockets.
+
+        mosquitto then publishes the wills of its clients and keeps their sessions. EMQX does neither, which emqx/test_faults.py tests.
+        """
         self._close_listener()
         for link in list(self.links):
             link.close()

@@ -163,6 +163,12 @@ emqx_image() {
         'ENTRYPOINT ["/usr/bin/docker-entrypoint.sh"]' 'CMD ["/opt/emqx/bin/emqx", "foreground"]'
 }
 
+# nft_image FOLDER: changes the firewall of another container.
+nft_image() {
+    add_programs "$1/nft" /bin nft
+    scratch_image "$1/nft" /bin/nft
+}
+
 # observer_images FOLDER: for the profile `observe` of deploy/compose.yaml. Prometheus is Debian's, and Grafana only sleeps.
 observer_images() {
     add_programs "$1/prometheus" /bin prometheus

@@ -1,0 +1,239 @@
+"""Devices with a will and a persistent session, and the application that sends them numbered messages with QoS 1.
+
+Of four devices, three use Paho and one gmqtt. Half speak MQTT 5.0, and half 3.1.1. A device that has lost its connection tries the next
+address after a short pause, and subscribes only if its session is gone.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import logging
+import random
+import threading
+import time
+import uuid
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import gmqtt
+import paho.mqtt.client as paho
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
+
+from ..acceptance.bed import eventually
+from ..connection import Connection
+from ..mqtt import Connect, Message, Version
+from ..stream import Target
+from .nodes import APPLICATION_PORT, PASSWORD, START_TIMEOUT_S, USER
+
+# Also how long a device waits for a CONNACK.
+KEEP_ALIVE_S = 10
+PAUSE_S = (0.2, 0.6)
+SESSION_EXPIRY_S = 3600
+# The codes of a CONNACK for "bad user name or password" and "not authorized", in MQTT 3.1.1 and 5.0.
+DENIALS = (4, 5, 0x86, 0x87)
+
+# It logs each refused connection as an error.
+logging.getLogger("gmqtt").setLevel(logging.CRITICAL)
+
+
+@dataclass(frozen=True)
+class Counts:
+    messages: int
+    missed: int
+    devices_that_missed: int
+    wills: int
+    lost_sessions: int
+    reconnects: int
+
+    def __str__(self) -> str:
+        harm = f"{self.reconnects} reconnects, {self.wills} wills, {self.lost_sessions} sessions lost"
+        return f"{harm}, {self.missed} of {self.messages} messages missed by {self.devices_that_missed} devices"
+
+    @property
+    def is_harmless(self) -> bool:
+        return self.messages > 0 and self.missed == self.wills == self.lost_sessions == 0
+
+
+class _Gmqtt(gmqtt.Client):
+    async def reconnect(self, delay: bool = False) -> None:
+        """gmqtt would try the same address again, and has no setting against its first attempt."""
+
+
+class Device:
+    def __init__(self, fleet: str, number: int, targets: Sequence[Target], password: str) -> None:
+        self.id = f"{fleet}-{number}"
+        self.received: set[int] = set()
+        self.connects = 0
+        self.denials = 0
+        self.lost_sessions = 0
+        # On the monotonic clock.
+        self.accepted_at = 0.0
+        self._topic, self._will_topic = f"news/{fleet}", f"wills/{fleet}/{number}"
+        self._uses_gmqtt = number % 4 == 3
+        self._version = Version.V5 if number // 4 % 2 else Version.V3_1_1
+        self._targets = itertools.islice(itertools.cycle(targets), number % len(targets), None)
+        self._password = password
+        self._has_subscribed = False
+
+    async def run(self) -> None:
+        for target in self._targets:
+            with contextlib.suppress(OSError):
+                await (self._serve_gmqtt(target) if self._uses_gmqtt else self._serve_paho(target))
+            await asyncio.sleep(random.uniform(*PAUSE_S))
+
+    def _on_connack(self, client: paho.Client | gmqtt.Client, code: int, is_session_present: bool) -> None:
+        if code:
+            self.denials += code in DENIALS
+            return
+        self.connects += 1
+        self.accepted_at = time.monotonic()
+        if self._has_subscribed and not is_session_present:
+            self.lost_sessions += 1
+            self._has_subscribed = False
+        if not self._has_subscribed:
+            client.subscribe(self._topic, qos=1)
+
+    def _on_suback(self, *_: object) -> None:
+        self._has_subscribed = True
+
+    async def _serve_paho(self, target: Target) -> None:
+        """Returns when the connection has ended."""
+        settings, session = {"clean_session": False}, {}
+        if self._version == Version.V5:
+            settings, session = {}, {"clean_start": False, "properties": Properties(PacketTypes.CONNECT)}
+            session["properties"].SessionExpiryInterval = SESSION_EXPIRY_S
+        client = paho.Client(
+            paho.CallbackAPIVersion.VERSION2, self.id, protocol=self._version.value, reconnect_on_failure=False, **settings
+        )
+        client.username_pw_set(USER, self._password)
+        client.will_set(self._will_topic, "offline", qos=1)
+        if target.tls:
+            client.tls_set_context(target.tls)
+        client.on_connect = lambda client, _data, flags, code, _properties: self._on_connack(client, code.value, flags.session_present)
+        client.on_subscribe = self._on_suback
+        client.on_message = lambda _client, _data, message: self.received.add(int(message.payload))
+
+        def serve() -> None:
+            with contextlib.suppress(OSError):
+                client.connect(target.host, target.port, KEEP_ALIVE_S, **session)
+                client.loop_forever()
+            # The scenario may be over.
+            with contextlib.suppress(RuntimeError):
+                loop.call_soon_threadsafe(has_ended.set)
+
+        loop, has_ended = asyncio.get_running_loop(), asyncio.Event()
+        threading.Thread(target=serve, daemon=True).start()
+        try:
+            await has_ended.wait()
+        except asyncio.CancelledError:
+            client.disconnect()
+            raise
+
+    async def _serve_gmqtt(self, target: Target) -> None:
+        """Returns when the connection has ended."""
+        will = gmqtt.Message(self._will_topic, "offline", qos=1)
+        client = _Gmqtt(self.id, clean_session=False, will_message=will, session_expiry_interval=SESSION_EXPIRY_S)
+        client.set_auth_credentials(USER, self._password)
+        has_ended = asyncio.Event()
+        client.on_connect = lambda client, flags, code, _properties: self._on_connack(client, code, bool(flags & 1))
+        client.on_subscribe = self._on_suback
+        client.on_message = lambda _client, _topic, payload, *_: self.received.add(int(payload))
+        client.on_disconnect = lambda *_: has_ended.set()
+        connecting = asyncio.create_task(client.connect(target.host, target.port, target.tls or False, KEEP_ALIVE_S, self._version.value))
+        try:
+            await asyncio.wait_for(connecting, KEEP_ALIVE_S)
+            await has_ended.wait()
+        except gmqtt.MQTTConnectError as refusal:
+            self._on_connack(client, refusal._code, is_session_present=False)
+        finally:
+            await client.disconnect()
+
+
+class Fleet:
+    """The application connects to the node at `node_host`. It counts no will and sends no message while that node is down."""
+
+    def __init__(self, targets: Sequence[Target], node_host: str, messages_per_s: int = 4) -> None:
+        # Sessions outlive a scenario.
+        self.name = uuid.uuid4().hex[:12]
+        self.devices: list[Device] = []
+        self._targets = targets
+        self._numbers = itertools.count()
+        self._wills = 0
+        self._published = 0
+        self._acknowledged: set[int] = set()
+        self._application: Connection | None = None
+        self._tasks = [asyncio.create_task(self._listen(node_host)), asyncio.create_task(self._publish(messages_per_s))]
+
+    def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    def add(self, count: int, password: str = PASSWORD) -> list[Device]:
+        """Starts more devices, and does not wait for them. Those with a wrong password are left out of all counts."""
+        added = [Device(self.name, next(self._numbers), self._targets, password) for _ in range(count)]
+        self._tasks += [asyncio.create_task(device.run()) for device in added]
+        if password == PASSWORD:
+            self.devices += added
+        return added
+
+    async def join(self, count: int) -> list[Device]:
+        added = self.add(count)
+        await self.until_served()
+        return added
+
+    async def until_served(self) -> None:
+        """Waits until each device has a new message. EMQX keeps their order, so the earlier ones have then arrived or are lost."""
+        first = self._published
+
+        def unserved() -> list[str]:
+            for task in self._tasks:
+                if task.done():
+                    task.result()
+            return [device.id for device in self.devices if device.received.isdisjoint(range(first, self._published))]
+
+        await eventually(unserved, lambda ids: not ids, START_TIMEOUT_S)
+
+    async def counts(self, devices: Sequence[Device] | None = None) -> Counts:
+        """Returns what has happened so far, once all devices are served. The wills are always those of the whole fleet."""
+        acknowledged = set(self._acknowledged)
+        await self.until_served()
+        devices = self.devices if devices is None else devices
+        due, missed = 0, []
+        for device in devices:
+            received = device.received.copy()
+            first = min(received)
+            own = {number for number in acknowledged if number >= first}
+            due += len(own)
+            missed.append(len(own - received))
+        return Counts(
+            messages=due,
+            missed=sum(missed),
+            devices_that_missed=sum(map(bool, missed)),
+            wills=self._wills,
+            lost_sessions=sum(device.lost_sessions for device in devices),
+            reconnects=sum(device.connects - 1 for device in devices),
+        )
+
+    async def _listen(self, node_host: str) -> None:
+        fields = Connect(f"application-{self.name}", keep_alive_s=60)
+        while True:
+            with contextlib.suppress(OSError):
+                async with asyncio.timeout(KEEP_ALIVE_S):
+                    connection = await Connection.open(await Target(node_host, APPLICATION_PORT).open(), fields)
+                with contextlib.closing(connection):
+                    connection.subscribe(f"wills/{self.name}/#", qos=1)
+                    self._application = connection
+                    async for _ in connection.messages():
+                        self._wills += 1
+            self._application = None
+            await asyncio.sleep(PAUSE_S[0])
+
+    async def _publish(self, per_s: int) -> None:
+        while True:
+            if self._application:
+                number = self._published
+                message = Message(f"news/{self.name}", str(number).encode(), qos=1)
+                self._application.publish(message, lambda number=number: self._acknowledged.add(number))
+                self._published += 1
+            await asyncio.sleep(1 / per_s)

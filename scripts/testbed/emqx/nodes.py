@@ -1,0 +1,177 @@
+"""EMQX nodes in containers on an internal network. This uses only the image's entry point, its variables, `emqx ctl` and the API."""
+
+import asyncio
+import contextlib
+import ipaddress
+import json
+import os
+import re
+import urllib.request
+from collections.abc import AsyncIterator, Iterable
+from typing import Any
+
+from ..acceptance.bed import eventually
+from ..emqx_answers import basic_authorization
+from ..emqx_node import API_PORT
+from ..instance import http_get
+from ..process import SetupError, call, run
+
+NODES = 3
+# Three nodes start in 20 s on two idle cores.
+START_TIMEOUT_S = 180
+# The application has a listener of its own, which needs no login and is spared by the faults between tier and nodes.
+APPLICATION_PORT = 1885
+# Takes the user name from the certificate's name in the PROXY header.
+CERTIFICATE_PORT = 1886
+# The name to which the stand-in for the image relays.
+RELAYED_TO = "shared-broker"
+USER, PASSWORD = "device", "the-right-password"
+ADMIN_PASSWORD = "only-for-this-test-1"
+
+# What the nodes of the Compose files get in addition to their own settings.
+OBSERVED = {"EMQX_TELEMETRY__ENABLE": "false", "EMQX_LISTENERS__TCP__APPLICATION__BIND": f"0.0.0.0:{APPLICATION_PORT}"}
+SETTINGS = OBSERVED | {
+    "EMQX_NODE__COOKIE": "only-for-this-test",
+    "EMQX_DASHBOARD__DEFAULT_PASSWORD": ADMIN_PASSWORD,
+    "EMQX_AUTHENTICATION": "[{mechanism = password_based, backend = built_in_database}]",
+    "EMQX_LISTENERS__TCP__APPLICATION__ENABLE_AUTHN": "false",
+    "EMQX_ZONES__CERTIFICATES__MQTT__PEER_CERT_AS_USERNAME": "cn",
+    "EMQX_LISTENERS__TCP__CERTIFICATES__BIND": f"0.0.0.0:{CERTIFICATE_PORT}",
+    "EMQX_LISTENERS__TCP__CERTIFICATES__PROXY_PROTOCOL": "true",
+    "EMQX_LISTENERS__TCP__CERTIFICATES__ENABLE_AUTHN": "false",
+    "EMQX_LISTENERS__TCP__CERTIFICATES__ZONE": "certificates",
+}
+
+
+def image() -> str:
+    return os.environ["EMQX_IMAGE"]
+
+
+class Node:
+    def __init__(self, container: str, host: str) -> None:
+        self.container, self.host = container, host
+        # The entry point's default.
+        self.name = f"emqx@{host}"
+
+    async def ctl(self, *arguments: str) -> str:
+        """Returns the output of `emqx ctl`, also if that fails."""
+        result = await call("docker", "exec", self.container, "/opt/emqx/bin/emqx", "ctl", *arguments)
+        return result.stdout + result.stderr
+
+    async def until_started(self) -> None:
+        """`/status` answers before the API has its other paths."""
+
+        async def status() -> tuple[int, bytes]:
+            async with asyncio.timeout(5):
+                return await http_get(self.host, API_PORT, "/api/v5/status")
+
+        await eventually(status, lambda answer: answer[0] == 200, START_TIMEOUT_S)
+
+    @contextlib.asynccontextmanager
+    async def filtering(self, *rules: str) -> AsyncIterator[None]:
+        """Applies rules of nftables to the packets that the node receives. A second container does that, so it needs no root."""
+        nft = ("docker", "run", "--rm", f"--network=container:{self.container}", "--cap-add=NET_ADMIN", "tidegate-test-nft")
+        chain = "add table ip fault; add chain ip fault in { type filter hook input priority 0; }"
+        await run(*nft, "; ".join([chain, *(f"add rule ip fault in {rule}" for rule in rules)]))
+        try:
+            yield
+        finally:
+            await run(*nft, "delete table ip fault")
+
+
+async def control(command: str, nodes: Iterable[Node]) -> None:
+    """Applies a command of Docker to the nodes at the same time: "start", "stop", "kill", "pause" or "unpause"."""
+    await asyncio.gather(*(run("docker", command, node.container) for node in nodes))
+
+
+class Cluster:
+    """Has one node if the version forms no cluster without a licence."""
+
+    def __init__(self, network: str) -> None:
+        self.network = network
+        self.nodes: list[Node] = []
+        self.version: tuple[int, ...] = ()
+        # KEY:SECRET
+        self.api_key = ""
+
+    async def create(self) -> None:
+        hosts = await self._create_network()
+        self.nodes = [Node(f"{self.network}-{number}", host) for number, host in enumerate(hosts, 1)]
+        variables = [f"--env={name}={value}" for name, value in SETTINGS.items()]
+        for node in self.nodes:
+            place = (f"--name={node.container}", f"--network={self.network}", f"--ip={node.host}", f"--network-alias={RELAYED_TO}")
+            await run("docker", "run", "--detach", "--stop-timeout=60", *place, *variables, image())
+        for node in self.nodes:
+            await node.until_started()
+        await self._join()
+        await self._create_api_key()
+        await self.until_formed()
+        self.version = tuple(map(int, re.findall(r"\d+", (await self.api("nodes"))[0]["version"])[:3]))
+        await self.set_password(USER, PASSWORD)
+
+    async def remove(self) -> None:
+        await call("docker", "rm", "--force", "--volumes", *(node.container for node in self.nodes))
+        await call("docker", "network", "rm", self.network)
+
+    async def restore(self) -> None:
+        """Starts the nodes that a scenario has left stopped."""
+        await control("start", self.nodes)
+        await self.until_formed()
+
+    async def until_formed(self) -> None:
+        async def running(node: Node) -> int:
+            return sum(each["node_status"] == "running" for each in await self.api("nodes", node=node))
+
+        for node in self.nodes:
+            await node.until_started()
+            await eventually(lambda: running(node), lambda count: count == len(self.nodes), START_TIMEOUT_S)
+
+    async def set_password(self, user: str, password: str) -> None:
+        users = "authentication/password_based:built_in_database/users"
+        if any(each["user_id"] == user for each in (await self.api(users))["data"]):
+            await self.api(f"{users}/{user}", "PUT", {"password": password})
+        else:
+            await self.api(users, "POST", {"user_id": user, "password": password})
+
+    async def clients(self, prefix: str, node: Node | None = None) -> list[dict[str, Any]]:
+        """Returns the API's view of the connected clients whose ids begin like this."""
+        found = await self.api(f"clients?limit=1000&conn_state=connected&like_clientid={prefix}", node=node)
+        return [each for each in found["data"] if each["clientid"].startswith(prefix)]
+
+    async def api(self, path: str, method: str = "GET", body: object = None, node: Node | None = None) -> Any:
+        """Raises OSError if the request fails."""
+        return await asyncio.to_thread(_request, node or self.nodes[0], method, path, body, basic_authorization(self.api_key))
+
+    async def _create_network(self) -> list[str]:
+        """Returns the nodes' addresses. A node's name has its address, and Docker only keeps those of a subnet that was named."""
+        await run("docker", "network", "create", "--internal", self.network)
+        subnet = await run("docker", "network", "inspect", "--format={{(index .IPAM.Config 0).Subnet}}", self.network)
+        await run("docker", "network", "rm", self.network)
+        await run("docker", "network", "create", "--internal", f"--subnet={subnet}", self.network)
+        return [str(ipaddress.ip_network(subnet)[11 + index]) for index in range(NODES)]
+
+    async def _join(self) -> None:
+        first, *others = self.nodes
+        for node in others:
+            answer = await node.ctl("cluster", "join", first.name)
+            if "license" in answer.lower():
+                await run("docker", "rm", "--force", "--volumes", *(each.container for each in others))
+                self.nodes = [first]
+                return
+            if "successfully" not in answer:
+                raise SetupError(f"{node.name} has not joined {first.name}: {answer}")
+
+    async def _create_api_key(self) -> None:
+        login = {"username": "admin", "password": ADMIN_PASSWORD}
+        session = await eventually(lambda: asyncio.to_thread(_request, self.nodes[0], "POST", "login", login, ""))
+        fields = {"name": "testbed", "enable": True, "desc": "", "expired_at": "2099-01-01T00:00:00Z"}
+        key = await asyncio.to_thread(_request, self.nodes[0], "POST", "api_key", fields, f"Bearer {session['token']}")
+        self.api_key = f"{key['api_key']}:{key['api_secret']}"
+
+
+def _request(node: Node, method: str, path: str, body: object, authorization: str) -> Any:
+    headers = {"Authorization": authorization, "Content-Type": "application/json"}
+    data = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(f"http://{node.host}:{API_PORT}/api/v5/{path}", data, headers, method=method)
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as response:
+        return json.loads(response.read() or "null")

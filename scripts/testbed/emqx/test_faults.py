@@ -1,0 +1,106 @@
+"""Faults of nodes and of the network, beside HAProxy. The application is at the first node, which is spared."""
+
+import asyncio
+import contextlib
+import time
+
+import pytest
+
+from ..acceptance.bed import eventually
+from ..emqx_node import API_PORT
+from ..stream import Transport
+from .devices import KEEP_ALIVE_S, PAUSE_S
+from .nodes import START_TIMEOUT_S, control
+from .sides import assert_no_worse, report
+
+NEWCOMERS = 30
+# Long enough for a device to give up its first CONNECT.
+FREEZE_S = KEEP_ALIVE_S + 5
+NETWORK_FAULT_S = 5
+# HAProxy's default, and tidegate's.
+CHECK_INTERVAL_S = 2
+
+
+async def compare(sides):
+    ours, theirs = await sides.both(lambda fleet: fleet.counts())
+    report(ours, theirs)
+    assert_no_worse(ours, theirs)
+    return ours
+
+
+@pytest.mark.cluster
+async def test_killed_node(sides, cluster):
+    victim = cluster.nodes[-1]
+    elsewhere = {client["clientid"] for client in await cluster.clients(sides.ours.name) if client["node"] != victim.name}
+    spared = [device for device in sides.ours.devices if device.id in elsewhere]
+    await control("kill", [victim])
+    await sides.tier.until_state(victim, "down")
+    counts = await compare(sides)
+    assert counts.lost_sessions == len(sides.ours.devices) - len(spared) > 0 == counts.wills
+    counts = await sides.ours.counts(spared)
+    assert counts.reconnects == counts.missed == 0 < counts.messages
+
+
+@pytest.mark.cluster
+async def test_two_frozen_nodes(sides, cluster):
+    await control("pause", cluster.nodes[1:])
+    try:
+        for fleet in (sides.ours, sides.theirs):
+            fleet.add(NEWCOMERS)
+        await asyncio.sleep(FREEZE_S)
+        for node in cluster.nodes[1:]:
+            await sides.tier.until_state(node, "down")
+    finally:
+        await control("unpause", cluster.nodes[1:])
+    await sides.tier.until_ready()
+    await sides.both(lambda fleet: fleet.until_served())
+    await compare(sides)
+
+
+@pytest.mark.cluster
+async def test_split_that_heals(sides, cluster):
+    """With the routing probe of guide 5. EMQX heals the split by restarting the applications of the node that was cut off."""
+    *others, cut_off = cluster.nodes
+    await sides.tier.turn_on_routing_probe(cluster)
+    async with contextlib.AsyncExitStack() as split:
+        for node, peers in [(cut_off, others), *((other, [cut_off]) for other in others)]:
+            rules = [f"ip saddr {peer.host} tcp flags & rst == 0 reject with tcp reset" for peer in peers]
+            await split.enter_async_context(node.filtering(*rules))
+        await sides.tier.until_state(cut_off, "degraded")
+        newcomers = [fleet.add(NEWCOMERS) for fleet in (sides.ours, sides.theirs)]
+        await eventually(lambda: all(device.connects for side in newcomers for device in side), within_s=60)
+        await eventually(lambda: all(device.received for device in newcomers[0]))
+        ours, theirs = [
+            sum(
+                client["node"] == cut_off.name
+                for client in await cluster.clients(fleet.name, cut_off)
+                if client["clientid"] in {device.id for device in side}
+            )
+            for fleet, side in zip((sides.ours, sides.theirs), newcomers, strict=True)
+        ]
+        print(f"of {NEWCOMERS} new devices, tidegate sent {ours} to the cut-off node and HAProxy {theirs};", end=" ")
+        assert ours == 0
+    await cluster.until_formed()
+    await sides.tier.until_state(cut_off, "up", START_TIMEOUT_S)
+    await compare(sides)
+
+
+async def test_network_fault_between_the_tier_and_all_nodes(sides, cluster):
+    """Connected devices notice nothing. New ones, which arrive as the fault ends, get in as soon as behind HAProxy."""
+    rule = f"tcp dport {{ {Transport.TCP.value}, {API_PORT} }} drop"
+
+    async def cut(node):
+        async with node.filtering(rule):
+            await asyncio.sleep(NETWORK_FAULT_S)
+
+    connected = list(sides.ours.devices)
+    await asyncio.gather(*map(cut, cluster.nodes))
+    ended_at = time.monotonic()
+    newcomers = await sides.both(lambda fleet: fleet.join(NEWCOMERS))
+    ours, theirs = (max(device.accepted_at for device in side) - ended_at for side in newcomers)
+    print(f"{NEWCOMERS} new devices are in after {ours:.1f} s, behind HAProxy after {theirs:.1f} s;", end=" ")
+    await compare(sides)
+    counts = await sides.ours.counts(connected)
+    assert counts.is_harmless and counts.reconnects == 0
+    # Chance decides when the next check and the next attempt are due.
+    assert ours <= theirs + CHECK_INTERVAL_S + PAUSE_S[1]
