@@ -24,6 +24,9 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/prepare
+      # For the section `emqx`.
+      - run: docker pull emqx/emqx:5.8.9
+        if: matrix.run == 'release'
       - run: .ci/in-debian.sh ./scripts/test.sh --${{ matrix.run }}
       - run: .ci/in-debian.sh ./scripts/fuzz.sh 60
         if: ${{ !cancelled() && matrix.run == 'search' }}

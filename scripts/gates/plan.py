@@ -24,7 +24,7 @@ REAL_TIME = [
     # These mostly wait, and those after them need the cores.
     _stage("names", "incidents libraries older split", "everyday soak", "acme outages"),
     _stage("acceptance timed demo devices resumption lookups training compare closes separate fairness storm scale distance arm64"),
-    _stage("containers compose memory ports flood"),
+    _stage("containers compose emqx memory ports flood"),
 ]
 GATE = [BUILDS, COMPUTING, *REAL_TIME]
 # The sections that take their seeds from SEED.

@@ -270,6 +270,12 @@ run_compose() {
     testbed compose
 }
 
+run_emqx() {
+    local image=${EMQX_IMAGE:-emqx/emqx:5.8.9}
+    engine_for "real EMQX" && requires "an image: docker pull $image" docker image inspect "$image" || return 0
+    testbed emqx
+}
+
 run_memory() {
     engine_for "a container with a memory limit" || return 0
     testbed memory
