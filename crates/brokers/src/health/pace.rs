@@ -101,8 +101,9 @@ impl ProbePace {
     /// All endpoints of a DNS answer get their first probe at the same time. A random delay before
     /// the second spreads those that follow.
     fn first_phase(&mut self) -> Duration {
-        let spread = self.interval.saturating_sub(self.fast_interval);
-        self.fast_interval + spread.mul_f64(self.random.f64())
+        // With the HTTP check, `fast_interval` is usually the whole interval.
+        let least = if self.asks_api { self.interval / 4 } else { self.fast_interval };
+        least + self.interval.saturating_sub(least).mul_f64(self.random.f64())
     }
 }
 
@@ -185,6 +186,13 @@ mod tests {
             let count = delays.iter().filter(|delay| (low..high).contains(*delay)).count();
             assert!((30..70).contains(&count), "{count} of 200 in quarter {quarter}");
         }
+    }
+
+    #[test]
+    fn the_first_phase_of_the_http_check_spreads_without_a_shorter_fast_interval() {
+        let http = |seed| ProbePace { asks_api: true, fast_interval: INTERVAL, ..pace(seed) };
+        let early = (0..200).filter(|seed| http(*seed).after(OutcomeKind::Up) < INTERVAL * 5 / 8);
+        assert!((70..130).contains(&early.count()));
     }
 
     #[test]
