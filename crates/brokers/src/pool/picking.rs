@@ -152,8 +152,9 @@ impl Pool {
     ) -> bool {
         let mut snapshots = self.snapshot();
         let now = tokio::time::Instant::now();
-        let listed_at = snapshots.borrow().endpoint(endpoint).map(|view| view.since.into());
-        let until = listed_at.map_or(now, |at: tokio::time::Instant| at + probe_timeout);
+        // The picker learns of a new endpoint a moment before the snapshot has it.
+        let listed_at = snapshots.borrow().endpoint(endpoint).map_or(now, |view| view.since.into());
+        let until = listed_at + probe_timeout;
         let probed = snapshots.wait_for(|snapshot| snapshot.is_down(endpoint).is_some());
         if now < until {
             tokio::select! {
