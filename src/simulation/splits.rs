@@ -560,16 +560,21 @@ fn a_node_that_only_old_subscriptions_reach_gets_no_client() {
 /// Where the guess that a refusing node has not joined is wrong.
 #[test]
 fn a_changed_password_of_the_probe_keeps_a_restarted_broker_waiting_for_four_rounds_at_most() {
-    Setup { pool_settings: PROBE.to_owned(), ..Setup::new(0, 2, 3) }.run(|world| async move {
-        sleep_until(BEGIN).await;
-        world.brokers.lock().subscribers.refuses_password = true;
-        world.kill_brokers(2..3);
-        sleep_ms(RESTART_TIME).await;
-        world.revive_brokers();
-        sleep_ms(5000).await;
-        assert!(!world.is_whole());
-        assert!(world.wait_until(15_000, || world.is_whole()).await);
-    });
+    // The health checks see a slow restart. A quick one shows in the end of the probe's connection,
+    // if that has lasted.
+    for (at, outage) in [(BEGIN, 7000), (2 * BEGIN, RESTART_TIME)] {
+        let setup = Setup { pool_settings: PROBE.to_owned(), ..Setup::new(0, 2, 3) };
+        setup.run(async move |world| {
+            sleep_until(at).await;
+            world.brokers.lock().subscribers.refuses_password = true;
+            world.kill_brokers(2..3);
+            sleep_ms(outage).await;
+            world.revive_brokers();
+            sleep_ms(5000).await;
+            assert!(!world.is_whole(), "{outage}");
+            assert!(world.wait_until(15_000, || world.is_whole()).await, "{outage}");
+        });
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The known kinds of outage in which the tier misses a client that HAProxy serves. Each is in
 //! docs/limitations.md. A missed client that fits none of them fails the test.
 
-use super::haproxy::Check;
+use super::haproxy::{Check, Haproxy};
 use super::timeline::{Fault, PortState, Timeline};
 use crate::simulation::threads::Ms;
 use std::ops::Range;
@@ -29,51 +29,64 @@ pub(super) enum Difference {
     RiseHasMinimum,
 }
 
-impl Difference {
-    /// Explains why a client that came `at` this time was missed. All brokers must have been down
-    /// at once during its attempts, and one of them for a known reason.
-    pub(super) fn of(at: Ms, down: &DownSpans, timeline: &Timeline, check: Check) -> Option<Self> {
-        let falls = down.iter().flatten().map(|span| span.start.max(at));
-        let closures = falls.filter(|time| *time <= at + RETRY_SPAN).filter_map(|time| {
-            let spans = down.iter().map(|spans| spans.iter().find(|span| span.contains(&time)));
-            spans.collect::<Option<Vec<_>>>()
-        });
-        let outages = closures.flat_map(|spans| spans.into_iter().enumerate());
-        outages
-            .filter_map(|(broker, span)| Self::of_outage(at, broker, span, timeline, check))
-            .min()
+/// What is known about one instance after a play.
+pub(super) struct Evidence<'a> {
+    pub(super) timeline: &'a Timeline,
+    pub(super) check: Check,
+    pub(super) haproxy: &'a Haproxy<'a>,
+    pub(super) down: &'a DownSpans,
+}
+
+impl Evidence<'_> {
+    /// Explains why a client that came `at` this time was missed.
+    pub(super) fn explain(&self, at: Ms) -> Option<Difference> {
+        let falls = self.down.iter().flatten().map(|span| span.start.max(at));
+        falls.filter(|time| *time <= at + RETRY_SPAN).filter_map(|time| self.closure(time)).min()
     }
 
-    fn of_outage(
-        at: Ms,
-        broker: usize,
-        down: &Range<Ms>,
-        timeline: &Timeline,
-        check: Check,
-    ) -> Option<Self> {
+    /// Why the pool was closed `at` this time. All brokers must have been down, and each that
+    /// HAProxy is sure to have up needs a known reason.
+    fn closure(&self, at: Ms) -> Option<Difference> {
+        let mut reasons = Vec::new();
+        for (broker, spans) in self.down.iter().enumerate() {
+            let span = spans.iter().find(|span| span.contains(&at))?;
+            match self.outage(broker, span, at) {
+                None if self.haproxy.is_surely_up(broker, at) => return None,
+                reason => reasons.extend(reason),
+            }
+        }
+        reasons.into_iter().min()
+    }
+
+    /// Why a broker that was `down` in this span still was so `at` this time.
+    fn outage(&self, broker: usize, down: &Range<Ms>, at: Ms) -> Option<Difference> {
+        let Check { is_http, inter, fastinter, rise, fall } = self.check;
         // The failed checks in a row may reach back by this much, with timeouts and pauses.
-        let failing_from = down.start.saturating_sub(2 * check.inter * check.fall);
-        let faults = timeline.0.iter().filter(|fault| {
+        let failing_from = down.start.saturating_sub(2 * inter * fall);
+        let faults = self.timeline.0.iter().filter(|fault| {
             fault.brokers.contains(&broker)
-                && fault.during.start <= at.max(down.start) + RETRY_SPAN
-                && fault.during.start < down.end
+                && fault.during.start <= at
                 && fault.during.end > failing_from
         });
-        let rise_time = |inter| inter * (check.rise - 1);
-        let is_rise_delayed = check.is_http
-            && rise_time(check.fastinter.unwrap_or(check.inter))
-                < rise_time(check.inter).min(RISE_MIN)
+        // The check that is under way, the wait for the next one, and those that `rise` needs.
+        let is_overdue = at > faults.clone().next_back()?.during.end + inter * (rise + 1);
+        if is_overdue {
+            return None;
+        }
+        let rise_time = |inter| inter * (rise - 1);
+        let is_rise_delayed = is_http
+            && rise_time(fastinter.unwrap_or(inter)) < rise_time(inter).min(RISE_MIN)
             && down.end <= at + RISE_MIN;
-        let by_fault = faults.filter_map(|fault| Self::in_fault(fault, check)).min();
-        by_fault.or_else(|| is_rise_delayed.then_some(Self::RiseHasMinimum))
+        let by_fault = faults.filter_map(|fault| self.in_fault(fault)).min();
+        by_fault.or_else(|| is_rise_delayed.then_some(Difference::RiseHasMinimum))
     }
 
-    fn in_fault(fault: &Fault, check: Check) -> Option<Self> {
+    const fn in_fault(&self, fault: &Fault) -> Option<Difference> {
         use PortState::{Open, Refused, Silent, Slow};
         match (fault.api, fault.mqtt) {
-            (_, Refused | Silent) if !check.is_http => Some(Self::TcpCheckIsQuicker),
-            (Refused, Refused) => Some(Self::Start),
-            (Open | Slow(_), Refused | Silent) => Some(Self::MqttPortIsChecked),
+            (_, Refused | Silent) if !self.check.is_http => Some(Difference::TcpCheckIsQuicker),
+            (Refused, Refused) => Some(Difference::Start),
+            (Open | Slow(_), Refused | Silent) => Some(Difference::MqttPortIsChecked),
             _ => None,
         }
     }

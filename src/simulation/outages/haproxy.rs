@@ -115,6 +115,10 @@ impl<'a> Haproxy<'a> {
         self.attempt(at, None, RETRIES)
     }
 
+    pub(super) fn is_surely_up(&self, broker: usize, at: Ms) -> bool {
+        !self.is_down_by_phase(broker, at).any(|is_down| is_down)
+    }
+
     fn is_down_by_phase(&self, broker: usize, at: Ms) -> impl Iterator<Item = bool> {
         self.down_spans[broker].iter().map(move |spans| spans.iter().any(|span| span.contains(&at)))
     }
@@ -122,11 +126,10 @@ impl<'a> Haproxy<'a> {
     /// `failed`: the broker of the last attempt, which is only taken if no other one is up.
     fn attempt(&self, at: Ms, failed: Option<usize>, retries: u32) -> Fate {
         let brokers = 0..self.down_spans.len();
-        let surely_up: Vec<_> =
-            brokers.clone().filter(|one| !self.is_down_by_phase(*one, at).any(|is| is)).collect();
+        let surely_up: Vec<_> = brokers.clone().filter(|one| self.is_surely_up(*one, at)).collect();
         let has_other = surely_up.iter().any(|one| Some(*one) != failed);
         let choices = brokers
-            .filter(|one| !self.is_down_by_phase(*one, at).all(|is| is))
+            .filter(|one| !self.is_down_by_phase(*one, at).all(|is_down| is_down))
             .filter(|one| !has_other || Some(*one) != failed);
         let fates = choices.map(|broker| self.connect(broker, at, retries));
         Fate::any_of(fates.chain(surely_up.is_empty().then_some(Fate::Lost)))

@@ -1,6 +1,6 @@
 //! A tier, its health check and a timeline: how they are generated, and how they are played.
 
-use super::differences::{Difference, DownSpans};
+use super::differences::{Difference, DownSpans, Evidence};
 use super::haproxy::{Check, Fate, Haproxy};
 use super::timeline::{CALM, Timeline};
 use crate::simulation::brokers::broker_at;
@@ -105,9 +105,13 @@ impl Scenario {
                 }
                 outcome.owed += 1;
                 if !world.served.lock().contains(&device) {
-                    let down = down[client.instance].lock();
-                    let kind = Difference::of(client.at, &down, &self.timeline, self.check);
-                    outcome.missed.push((client, kind));
+                    let evidence = Evidence {
+                        timeline: &self.timeline,
+                        check: self.check,
+                        haproxy: &haproxy,
+                        down: &down[client.instance].lock(),
+                    };
+                    outcome.missed.push((client, evidence.explain(client.at)));
                 }
             }
             outcome
