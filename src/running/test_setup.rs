@@ -85,7 +85,7 @@ pub(crate) fn dependencies(
         resolver: Arc::new(ArcSwap::from_pointee(Resolver::new(&config.dns))),
         own: OwnSockets::new([]),
         active_config: watch::channel(ActiveConfig::new(config, None)).1,
-        prober: Some(VirtualProber(Arc::new(move |id| Box::pin(std::future::ready(probe(id)))))),
+        prober: Some(VirtualProber(Arc::new(move |id, _| Box::pin(std::future::ready(probe(id)))))),
         dialer: None,
         tasks: Tasks::default(),
     }

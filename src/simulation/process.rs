@@ -274,15 +274,14 @@ impl Starting {
 fn prober(world: &World, config: &Config) -> VirtualProber {
     let brokers = Arc::clone(&world.brokers);
     let logs_in = world.setup.has_mqtt_probe;
-    let health = &config.pools.iter().find(|one| one.pool.name == POOL).unwrap().health;
-    let is_http = health.api_check().is_some();
-    let timeout = ms(health.timeout);
-    VirtualProber(Arc::new(move |endpoint| {
+    let pool = config.pools.iter().find(|one| one.pool.name == POOL).unwrap();
+    let is_http = pool.health.api_check().is_some();
+    VirtualProber(Arc::new(move |endpoint, timeout| {
         let brokers = brokers.lock();
         let broker = broker_at(endpoint);
         let (end, result) = match &brokers.timeline {
             Some(timeline) => {
-                outages::probe::probe(timeline, broker, is_http, now_ms()..now_ms() + timeout)
+                outages::probe::probe(timeline, broker, is_http, now_ms()..now_ms() + ms(timeout))
             }
             None => (now_ms(), brokers.probe(broker, logs_in)),
         };

@@ -35,6 +35,10 @@ const FAST_INTERVAL_MIN: Duration = ms(50);
 /// The largest `timeout`, also of one that is derived.
 const TIMEOUT_MAX: Duration = s(60);
 
+/// The largest derived timeout of a broker's first probe. Readiness, an upgrade and the broker's
+/// clients wait for that probe, so a long `interval` must not lengthen it.
+const FIRST_TIMEOUT_MAX: Duration = s(2);
+
 /// The values of `proxy_command`: the command in the v2 header of a probe.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ProxyCommand {
@@ -73,7 +77,7 @@ pub(super) fn health(
         "timeout",
         duration(ms(10)..=TIMEOUT_MAX).option("\"1s\""),
         "Timeout of a whole health check. Raise it for distant brokers. Default: 1s. For the http probe it is interval, as in HAProxy, \
-         but at least 1s and at most 60s.",
+         but at least 1s and at most 60s, and at most 2s for the first check of a broker.",
     );
     let (probe, login) = probe(table, instance_name);
     // With the HTTP check, a broker rises as late as behind HAProxy. If it fell sooner, a short
@@ -83,6 +87,7 @@ pub(super) fn health(
         Probe::Tcp | Probe::Mqtt(_) => (quarter(interval), default.timeout),
     };
     let fast_interval = fast_interval.unwrap_or(usual_fast_interval);
+    let first_timeout = timeout.is_none().then(|| usual_timeout.min(FIRST_TIMEOUT_MAX));
     let timeout = timeout.unwrap_or(usual_timeout);
     table.show_default("fast_interval", format_duration(fast_interval));
     table.show_default("timeout", format_duration(timeout));
@@ -91,6 +96,7 @@ pub(super) fn health(
         interval,
         fast_interval,
         timeout,
+        first_timeout,
         // TLS, source addresses and WebSocket are the pool's, and known when it starts.
         ..default
     };

@@ -114,3 +114,16 @@ fn sensors_wait_for_the_standby_cluster_like_other_clients() {
         assert_eq!(served, 100, "{state:?}");
     }
 }
+
+#[test]
+fn a_long_interval_lets_nobody_wait_long_for_the_first_check_of_a_silent_api() {
+    let pool_settings = "health = { probe = 'http', interval = '30s' }".to_owned();
+    Setup { pool_settings, ..Setup::new(1, 1, 2) }.run(async |world| {
+        world.kill(0);
+        let fault = Fault { during: 0..Ms::MAX, brokers: 0..2, api: Slow(60_000), mqtt: Open };
+        world.brokers.lock().timeline = Some(Timeline(vec![fault]));
+        tokio::join!(world.start(0), sleep_ms(2100));
+        let snapshot = std::sync::Arc::clone(&world.process(0).pool().snapshot().borrow());
+        assert!(snapshot.endpoints.iter().all(|view| view.last_resort), "{snapshot:?}");
+    });
+}

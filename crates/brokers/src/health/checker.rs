@@ -6,6 +6,7 @@ use super::prober::Prober;
 use super::stats::ProbeStats;
 use futures_util::FutureExt as _;
 use std::sync::Arc;
+use std::time::Duration;
 use tidegate_runtime::timers::sleep_until;
 use tidegate_tier::endpoint::Target;
 use tidegate_tier::event::{PoolEvent, ProbeResult};
@@ -17,6 +18,9 @@ pub(super) struct Checker<P> {
     pub(super) pool: String,
     pub(super) target: Target,
     pub(super) prober: Arc<P>,
+    pub(super) timeout: Duration,
+    /// Replaces `timeout` for the next probe.
+    pub(super) first_timeout: Option<Duration>,
     pub(super) pace: ProbePace,
     pub(super) events: mpsc::Sender<PoolEvent>,
     /// Holds one permit at most: any number of requests during a probe cause one more probe.
@@ -35,7 +39,8 @@ impl<P: Prober> Checker<P> {
         let mut logged = None;
         loop {
             let started = Instant::now();
-            let outcome = self.prober.probe(&self.target).await;
+            let timeout = self.first_timeout.take().unwrap_or(self.timeout);
+            let outcome = self.prober.probe(&self.target, timeout).await;
             let ended = Instant::now();
             let kind = OutcomeKind::of(&outcome);
             self.stats.record(self.target.id, kind, ended - started);
@@ -90,7 +95,6 @@ fn new_warning<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[test]
     fn a_warning_is_logged_once_until_it_changes_or_comes_back() {

@@ -162,11 +162,15 @@ impl<P: Prober, F: Fn(&Settings) -> P> Probes<P, F> {
         let cancel = self.tasks.end.child_token();
         let recheck = Arc::new(Notify::new());
         let seed = self.manager.seed ^ endpoint_key(target.id);
+        let settings = self.manager.settings.borrow();
+        let is_new = view.state == EndpointState::Unproven;
         let checker = Checker {
             pool: self.manager.pool.clone(),
             target: target.clone(),
             prober: Arc::clone(&self.prober),
-            pace: ProbePace::new(&self.manager.settings.borrow(), fastrand::Rng::with_seed(seed)),
+            timeout: settings.timeout,
+            first_timeout: settings.first_timeout.filter(|_| is_new),
+            pace: ProbePace::new(&settings, fastrand::Rng::with_seed(seed)),
             events: self.manager.events.clone(),
             recheck: Arc::clone(&recheck),
             stats: Arc::clone(&self.stats),

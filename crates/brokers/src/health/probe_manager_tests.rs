@@ -28,7 +28,7 @@ enum ScriptedResult {
 }
 
 impl Prober for Scripted {
-    async fn probe(&self, target: &Target) -> ProbeOutcome {
+    async fn probe(&self, target: &Target, _: Duration) -> ProbeOutcome {
         let position = {
             let mut probed = self.probed.lock().unwrap();
             probed.push((target.id, Instant::now()));

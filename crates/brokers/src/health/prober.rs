@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tidegate_runtime::dual_stack::DualStack;
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::ProbeResult;
@@ -17,13 +18,17 @@ use tokio::io::DuplexStream;
 
 /// Probes an endpoint once. Ends by itself; dropping the future abandons the probe.
 pub(super) trait Prober: Send + Sync + 'static {
-    fn probe(&self, target: &Target) -> impl Future<Output = ProbeOutcome> + Send;
+    fn probe(
+        &self,
+        target: &Target,
+        timeout: Duration,
+    ) -> impl Future<Output = ProbeOutcome> + Send;
 }
 
-/// Answers probes without a network, for the simulation.
+/// Answers probes without a network, for the simulation. It gets the probe's timeout.
 #[derive(Clone)]
 pub struct VirtualProber(
-    pub Arc<dyn Fn(EndpointId) -> BoxFuture<'static, ProbeResult> + Send + Sync>,
+    pub Arc<dyn Fn(EndpointId, Duration) -> BoxFuture<'static, ProbeResult> + Send + Sync>,
 );
 
 impl fmt::Debug for VirtualProber {
@@ -33,8 +38,8 @@ impl fmt::Debug for VirtualProber {
 }
 
 impl Prober for VirtualProber {
-    async fn probe(&self, target: &Target) -> ProbeOutcome {
-        self.0(target.id).await.into()
+    async fn probe(&self, target: &Target, timeout: Duration) -> ProbeOutcome {
+        self.0(target.id, timeout).await.into()
     }
 }
 
@@ -51,18 +56,24 @@ pub(super) struct NetworkProber {
 }
 
 impl Prober for NetworkProber {
-    async fn probe(&self, target: &Target) -> ProbeOutcome {
+    async fn probe(&self, target: &Target, timeout: Duration) -> ProbeOutcome {
         let Some(addresses) = self.dual_stack.addresses(target.id) else {
-            return self.probe_at(target, target.id.addr()).await;
+            return self.probe_at(target, target.id.addr(), timeout).await;
         };
-        Box::pin(addresses::probe(&addresses, |address| self.probe_at(target, address))).await
+        Box::pin(addresses::probe(&addresses, |address| self.probe_at(target, address, timeout)))
+            .await
     }
 }
 
 impl NetworkProber {
-    async fn probe_at(&self, broker: &Target, address: SocketAddr) -> ProbeOutcome {
+    async fn probe_at(
+        &self,
+        broker: &Target,
+        address: SocketAddr,
+        timeout: Duration,
+    ) -> ProbeOutcome {
         let target = &Target { id: address.into(), ..broker.clone() };
-        let deadline = ProbeDeadline::start(self.settings.timeout);
+        let deadline = ProbeDeadline::start(timeout);
         let connect_options = ConnectOptions::of_pool(&self.settings, broker.id, &broker.name);
         match &self.settings.probe {
             Probe::Tcp => tcp::probe(target.id.addr(), connect_options, &deadline).await.into(),
@@ -97,7 +108,6 @@ mod tests {
     use super::super::testing::FakeEndpoint;
     use super::*;
     use crate::health::ProxyHeader;
-    use std::time::Duration;
     use strum::EnumCount as _;
 
     /// The first byte of a CONNECT.
@@ -130,12 +140,7 @@ mod tests {
             let fake = FakeEndpoint::bind().await;
             // Without a header, the endpoint would not see the tcp probe.
             let proxy_header = if first == b'P' { ProxyHeader::V1 } else { ProxyHeader::None };
-            let settings = Settings {
-                probe,
-                proxy_header,
-                timeout: Duration::from_secs(30),
-                ..Settings::default()
-            };
+            let settings = Settings { probe, proxy_header, ..Settings::default() };
             let prober = NetworkProber {
                 pool: "emqx".to_owned(),
                 settings,
@@ -145,7 +150,7 @@ mod tests {
             let target = Target::plain(fake.addr().into());
             let (received, outcome) = tokio::join!(
                 fake.serve(|received| !received.is_empty(), reply),
-                prober.probe(&target)
+                prober.probe(&target, Duration::from_secs(30))
             );
             assert_eq!(OutcomeKind::of(&outcome), OutcomeKind::Up, "{outcome:?}");
             assert_eq!(received[0], first);

@@ -27,6 +27,8 @@ pub struct Settings {
     /// `timeout`: limit for a whole probe, 10ms to 60s, default 1s; for the http probe
     /// `interval`, if that is longer.
     pub timeout: Duration,
+    /// The limit for the first probe of a new endpoint, if it is shorter than `timeout`.
+    pub first_timeout: Option<Duration>,
     /// `rise`: successful probes in a row that make a down endpoint up, 1 to 100, default 2. The
     /// first verdict of a new endpoint needs one probe.
     pub rise: u32,
@@ -59,7 +61,8 @@ impl Settings {
         let pauses = self.rise.saturating_sub(1);
         let least = LOGINS_READY_AFTER.min(self.interval * pauses);
         let rise_time = least.max(self.fast_interval * pauses);
-        Some(ApiCheck { port: port.unwrap_or(0), rise_time, timeout: self.timeout })
+        let first_timeout = self.first_timeout.unwrap_or(self.timeout);
+        Some(ApiCheck { port: port.unwrap_or(0), rise_time, first_timeout })
     }
 }
 
@@ -70,6 +73,7 @@ impl Default for Settings {
             interval: Duration::from_secs(2),
             fast_interval: Duration::from_millis(500),
             timeout: Duration::from_secs(1),
+            first_timeout: None,
             rise: 2,
             fall: 3,
             shared: false,

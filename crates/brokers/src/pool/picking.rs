@@ -132,7 +132,7 @@ impl Pool {
             };
             // Boxed because hardly any client waits there.
             if self.snapshot.borrow().is_down(endpoint) == Some(false)
-                || !Box::pin(self.turns_out_down(endpoint, check.timeout, &sleep_until)).await
+                || !Box::pin(self.turns_out_down(endpoint, check.first_timeout, &sleep_until)).await
             {
                 return Ok((slot, endpoint));
             }

@@ -27,8 +27,8 @@ pub struct ApiCheck {
     pub port: u16,
     /// How long the API must have answered until a down endpoint is up. This replaces `rise`.
     pub rise_time: Duration,
-    /// The longest time that a probe takes.
-    pub timeout: Duration,
+    /// The longest time that the first probe of an endpoint takes.
+    pub first_timeout: Duration,
 }
 
 impl Thresholds {

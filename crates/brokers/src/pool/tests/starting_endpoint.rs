@@ -11,9 +11,9 @@ async fn pick_before(result: Option<ProbeResult>, asks_api: bool) -> (bool, u128
 
 async fn pick_at_age(age: Duration, result: Option<ProbeResult>, asks_api: bool) -> (bool, u128) {
     let fixture = Fixture::up(0, settings()).await;
-    let timeout = Duration::from_secs(2);
+    let first_timeout = Duration::from_secs(2);
     let api_check =
-        asks_api.then_some(ApiCheck { port: 18083, rise_time: Duration::ZERO, timeout });
+        asks_api.then_some(ApiCheck { port: 18083, rise_time: Duration::ZERO, first_timeout });
     fixture.pool.reconfigure(settings(), Thresholds { api_check, ..Thresholds::new(2, 3) });
     fixture.resolve(1).await;
     sleep_until(Instant::now() + age).await;

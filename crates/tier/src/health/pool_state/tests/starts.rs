@@ -4,8 +4,11 @@ use super::*;
 use crate::health::failure_kind::FailureKind;
 use crate::health::probe_verdict::ApiCheck;
 
-const CHECK: ApiCheck =
-    ApiCheck { port: 18083, rise_time: Duration::from_secs(2), timeout: Duration::from_secs(2) };
+const CHECK: ApiCheck = ApiCheck {
+    port: 18083,
+    rise_time: Duration::from_secs(2),
+    first_timeout: Duration::from_secs(2),
+};
 
 /// A pool whose brokers have had no probe yet.
 fn pool(brokers: u8, api_check: Option<ApiCheck>) -> Fixture {
