@@ -3,8 +3,8 @@
 #
 # Each section is one row of the gate's table. It has one test, or uses `each`, so that a failure hides no other one.
 
-# The releases before the last one, which is the default of scripts/package/build-released.sh: 0.5.0, 0.4.0, 0.3.0, 0.2.0 and 0.1.0.
-OLDER_RELEASES=(4a544c39 147c3c2f 310f9c88 f0696839 252ed7ba)
+# The releases before the last one, which is the default of scripts/package/build-released.sh: 0.6.0, 0.5.0, 0.4.0, 0.3.0, 0.2.0 and 0.1.0.
+OLDER_RELEASES=(6771482e 4a544c39 147c3c2f 310f9c88 f0696839 252ed7ba)
 
 # The first of the gate's seeds. The search draws another.
 RECORDED_SEED=1798958076000
