@@ -1,7 +1,7 @@
 //! `use_backend` and `default_backend`: which backend a client gets.
 
 use super::acl::{self, AclTest};
-use super::condition::{Acls, Alternative, Received};
+use super::condition::{Acls, Alternative, Condition, Received};
 use super::section::Proxy;
 use crate::access::AddressMatch;
 use crate::ledger::{Line, WordLedger};
@@ -92,12 +92,16 @@ impl<'a> BackendChooser<'a, '_> {
         let lines = ledger.all(&["use_backend"]);
         let last_other =
             lines.iter().rposition(|line| Some(line.word(1)) != self.proxy.default_backend());
-        for (index, line) in lines.into_iter().enumerate() {
+        let has_several = lines.windows(2).any(|pair| pair[0].word(1) != pair[1].word(1));
+        for (index, line) in lines.iter().copied().enumerate() {
             if is_decided {
                 line.ignore();
                 continue;
             }
-            match self.line(line, &mut choice) {
+            let condition = self.acls.condition(line, self.received);
+            let has_other_route = has_several || choice.default.is_some();
+            note_protocol(line, &condition, has_other_route, index + 1 == lines.len());
+            match self.line(line, condition, &mut choice) {
                 Ok(matches_all) => is_decided = matches_all,
                 // From here on, each client gets the default backend, whatever the condition says.
                 Err(_) if last_other.is_none_or(|last| index > last) => {}
@@ -116,20 +120,13 @@ impl<'a> BackendChooser<'a, '_> {
     /// Converts one `use_backend` line into `choice`. Returns whether it decides about all clients,
     /// so that no later line is reached.
     fn line(
-        &mut self,
+        &self,
         line: &'a Line<'a>,
+        condition: Condition,
         choice: &mut BackendChoice,
     ) -> Result<bool, ChoiceError> {
         let backend = line.value();
-        let condition = self.acls.condition(line, self.received);
         let is_always = condition.alternatives.iter().any(Alternative::is_always);
-        if condition.tests_protocol
-            && (is_always || condition.alternatives.is_empty())
-            && choice.default.is_some()
-        {
-            let text = "chooses by protocol, but a listener has one; give the other clients a port of their own";
-            line.note(NoteLevel::Todo, &format!("use_backend {backend}"), text);
-        }
         if choice.fallback.is_some() && !condition.alternatives.is_empty() {
             return Err(ChoiceError::AfterFallback);
         }
@@ -202,6 +199,21 @@ impl<'a> BackendChooser<'a, '_> {
             add("?*".to_owned(), default);
         }
         Some(())
+    }
+}
+
+/// Reports a route by protocol if the clients of another protocol may get a backend, too.
+/// `has_other_route`: the section has a default, or its lines name several backends.
+fn note_protocol(line: &Line<'_>, condition: &Condition, has_other_route: bool, is_last: bool) {
+    let alternatives = &condition.alternatives;
+    // Beside a test of the server name or the client id, that of the protocol is only a guard.
+    let is_by_protocol =
+        condition.tests_protocol && alternatives.iter().all(|one| one.tests.is_empty());
+    let is_for_others = alternatives.is_empty();
+    let hides_later_lines = !is_last && alternatives.iter().any(Alternative::is_always);
+    if is_by_protocol && (has_other_route || is_for_others || hides_later_lines) {
+        let text = "chooses by protocol, but a listener has one; give the other clients a port of their own";
+        line.note(NoteLevel::Todo, &format!("use_backend {}", line.word(1)), text);
     }
 }
 
