@@ -54,3 +54,23 @@ fn a_route_by_protocol_gets_a_todo_if_another_protocol_has_a_backend() {
         assert_eq!(result.contains("chooses by protocol"), has_todo, "{routes}\n{result}");
     }
 }
+
+#[test]
+fn an_exception_from_the_route_by_path_gets_a_todo() {
+    for (routes, todos) in [
+        ("{ path /mqtt }", 0),
+        ("{ path /mqtt } { src 10.0.0.9 }", 0),
+        ("{ path_beg / } { hdr(upgrade) -i websocket }\n default_backend b", 0),
+        ("{ path /mqtt } || { src 10.0.0.9 }", 1),
+        ("{ path /mqtt } || { hdr(upgrade) -i websocket }", 1),
+        ("{ path /mqtt }\n use_backend b if { src 10.0.0.9 }", 1),
+        ("{ path /mqtt }\n default_backend b", 1),
+    ] {
+        let text = format!(
+            "defaults\n mode http\nfrontend m\n bind :8083\n use_backend b if {routes}\n\
+             backend b\n server a 10.0.0.1:8083\n"
+        );
+        let result = convert(&text);
+        assert_eq!((result.todos, result.closed.len()), (todos, 0), "{routes}\n{}", result.text);
+    }
+}

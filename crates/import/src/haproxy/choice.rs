@@ -89,6 +89,7 @@ impl<'a> BackendChooser<'a, '_> {
         let default = self.proxy.default_backend().map(str::to_owned);
         let mut choice = BackendChoice { default, ..BackendChoice::default() };
         let mut is_decided = false;
+        let mut by_path = None;
         let lines = ledger.all(&["use_backend"]);
         let last_other =
             lines.iter().rposition(|line| Some(line.word(1)) != self.proxy.default_backend());
@@ -101,6 +102,9 @@ impl<'a> BackendChooser<'a, '_> {
             let condition = self.acls.condition(line, self.received);
             let has_other_route = has_several || choice.default.is_some();
             note_protocol(line, &condition, has_other_route, index + 1 == lines.len());
+            if condition.tests_path && !condition.alternatives.is_empty() {
+                by_path.get_or_insert(line);
+            }
             match self.line(line, condition, &mut choice) {
                 Ok(matches_all) => is_decided = matches_all,
                 // From here on, each client gets the default backend, whatever the condition says.
@@ -114,7 +118,22 @@ impl<'a> BackendChooser<'a, '_> {
                 }
             }
         }
+        if let Some(line) = by_path {
+            self.note_other_paths(line, &lines);
+        }
         choice.finish()
+    }
+
+    /// Reports a route by path if some clients reach its backend without that path.
+    fn note_other_paths(&mut self, route: &Line<'_>, lines: &[&'a Line<'a>]) {
+        let backend = route.word(1);
+        let mut same = lines.iter().filter(|line| line.word(1) == backend);
+        if self.proxy.default_backend() == Some(backend)
+            || same.any(|line| self.acls.holds_at_other_path(line, self.received))
+        {
+            let text = "some clients reach this backend at other paths, too; ws.path is one path for all, or \"*\" for any";
+            route.note(NoteLevel::Todo, "path", text);
+        }
     }
 
     /// Converts one `use_backend` line into `choice`. Returns whether it decides about all clients,

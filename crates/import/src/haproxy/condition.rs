@@ -155,6 +155,15 @@ impl<'a> Acls<'a> {
         Rc::clone(self.read.entry(name).or_insert_with(read))
     }
 
+    /// Whether the condition of a line may hold for a request with a path that no rule names.
+    pub(super) fn holds_at_other_path(&mut self, line: &'a Line<'a>, received: Received) -> bool {
+        // A pattern with a question mark is no known test, so none names this path.
+        let own = std::mem::replace(&mut self.clients.path, "/?");
+        let holds = !self.condition(line, received).alternatives.is_empty();
+        self.clients.path = own;
+        holds
+    }
+
     /// Reads and carries over the condition of a line. Without one, it always holds.
     pub(super) fn condition(&mut self, line: &'a Line<'a>, received: Received) -> Condition {
         let at = start(line);
@@ -184,7 +193,7 @@ impl<'a> Acls<'a> {
             let mut term = constant(!wanted);
             for test in &*tests {
                 condition.tests_protocol |= is_about_protocol(test, self.clients);
-                condition.tests_path |= matches!(test, AclTest::Path(..));
+                condition.tests_path |= matches!(test, AclTest::Path(globs, _) if globs != &["/*"]);
                 condition.tests_address |= matches!(test, AclTest::Source(_));
                 condition.waits |= needs(test) == Received::Data;
                 term = join(term, literal(self.clients.evaluate(test, received), wanted), !wanted);
