@@ -43,6 +43,11 @@ impl AddressMatch {
         self.set == IpRangeSet::all()
     }
 
+    /// Whether the rule matches everyone, whatever a file has. An empty list may get entries.
+    pub(crate) fn is_unconditional(&self) -> bool {
+        self.files.is_empty() && self.is_everyone()
+    }
+
     pub(crate) fn negated(&self) -> Self {
         let origin = match self.origin {
             MatchOrigin::Computed => MatchOrigin::Computed,
@@ -54,7 +59,7 @@ impl AddressMatch {
 
     pub(crate) fn and(&self, other: &Self) -> Self {
         match (self, other) {
-            (all, one) | (one, all) if all.files.is_empty() && all.is_everyone() => one.clone(),
+            (all, one) | (one, all) if all.is_unconditional() => one.clone(),
             _ => self.combined(other, self.set.within(&other.set)),
         }
     }

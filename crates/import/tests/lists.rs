@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::io;
 use tidegate_import::{FileAccess, ImportOutput, import};
 
-/// A source with the lists `office` and `feed`.
+/// A source with the lists `office`, `feed` and `empty`.
 struct Source {
     text: String,
     list_reads: Cell<usize>,
@@ -40,6 +40,7 @@ impl FileAccess for Source {
             "f" => return Ok(self.text.clone()),
             "office" => "10.1.0.0/16\n",
             "feed" => "10.7.0.0/16\n",
+            "empty" => "",
             _ => return Err(io::ErrorKind::NotFound.into()),
         };
         self.list_reads.set(self.list_reads.get() + 1);
@@ -119,4 +120,21 @@ fn a_list_is_read_once_and_applies_to_each_port_that_its_rule_has() {
     assert_eq!(source.list_reads.get(), 2);
     assert_eq!(text.matches("\nonly_file = \"office\"").count(), 21, "{text}");
     assert_eq!(text.matches("\ndeny_file = \"feed\"").count(), 1, "{text}");
+}
+
+#[test]
+fn an_exception_for_an_empty_list_counts_like_one_for_a_list_with_entries() {
+    let admin = "{ req.payload(0,0),mqtt_field_value(connect,client_identifier) -m beg admin }";
+    for lines in [
+        format!("tcp-request content accept if LIST; tcp-request content reject if {admin}"),
+        format!("tcp-request content reject if {admin} !LIST"),
+        "use_backend b if { nbsrv(a) eq 0 } !LIST".to_owned(),
+    ] {
+        for list in ["office", "empty"] {
+            let lines = lines.replace("LIST", &format!("{{ src -f {list} }}"));
+            let source = format!("tcp-request inspect-delay 5s; {lines}; default_backend a");
+            let result = Source::new(&source).import();
+            assert_eq!(result.closed.len(), 1, "{lines}\n{}", result.text);
+        }
+    }
 }

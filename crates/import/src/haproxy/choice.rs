@@ -164,7 +164,7 @@ impl<'a> BackendChooser<'a, '_> {
                 [(AclTest::NoServer(first), true)]
                     if choice.default.as_ref() == Some(first)
                         && condition.alternatives.len() == 1
-                        && alternative.addresses.is_everyone() =>
+                        && alternative.addresses.is_unconditional() =>
                 {
                     choice.fallback = Some(backend.to_owned());
                 }

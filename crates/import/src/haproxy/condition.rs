@@ -57,7 +57,7 @@ impl Alternative {
             AclTest::NoServer(_) => "nbsrv",
             _ => "rand",
         });
-        let address = (!self.addresses.is_everyone()).then_some("src");
+        let address = (!self.addresses.is_unconditional()).then_some("src");
         let mut seen = HashSet::new();
         names.chain(address).filter(|name| seen.insert(*name)).collect::<Vec<_>>().join(" and ")
     }

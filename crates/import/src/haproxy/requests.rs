@@ -179,9 +179,10 @@ impl<'a> RuleList<'a, '_> {
 
     fn change_header(&mut self, line: &Line<'_>, at: usize, alternatives: &[Alternative]) {
         let (action, name) = (line.word(at), line.word(at + 1).to_ascii_lowercase());
-        let is_for_all = alternatives.iter().any(Alternative::is_always)
-            && !self.has_accepted
-            && self.exception.is_none();
+        let is_for_all =
+            alternatives.iter().any(|one| one.tests.is_empty() && one.addresses.is_unconditional())
+                && !self.has_accepted
+                && self.exception.is_none();
         let withholds = is_for_all && is_listed("del-header set-header", action);
         if is_listed("x-forwarded-* x-real-ip", &name) {
             line.ignore();
@@ -225,6 +226,8 @@ impl<'a> RuleList<'a, '_> {
 
     fn accept(&mut self, alternative: &Alternative) {
         if alternative.tests.is_empty() {
+            // An empty list makes no exception today, but will when it grows.
+            self.has_accepted |= !alternative.addresses.files.is_empty();
             self.has_accepted |=
                 self.found.access.add(AccessVerdict::Accept, alternative.addresses.clone());
         } else {
@@ -248,7 +251,7 @@ impl<'a> RuleList<'a, '_> {
                 self.found.limits.add(line, test, self.proxy.name(), self.stage, addresses);
             }
             [(AclTest::Field("client_id", patterns), true)]
-                if alternative.addresses.is_everyone() =>
+                if alternative.addresses.is_unconditional() =>
             {
                 if self.has_accepted {
                     return close("client_id with an earlier exception for some addresses");
