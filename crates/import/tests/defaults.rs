@@ -280,14 +280,14 @@ fn a_line_that_one_port_needs_is_not_called_unneeded() {
 
 #[test]
 fn input_that_would_fill_the_memory_is_refused() {
-    let doubling = |times| format!("global\n setenv A 1\n{}", " setenv A $A$A\n".repeat(times));
+    let doubling = |times| format!("global\n setenv A 1\n{}", " setenv A \"$A$A\"\n".repeat(times));
     let mut embedded = "data:\n".to_owned() + &"\n".repeat(1_000_000);
     for number in 0..100 {
         writeln!(embedded, "  f{number}: \"global\\n daemon\"").unwrap();
     }
     for (text, expected) in [
-        (doubling(40), "f:23: a line of more than 1 MiB"),
-        (doubling(19) + &" log $A\n".repeat(200), "f: more than 64 MiB"),
+        (doubling(40), "f:22: a line of more than 1 MiB"),
+        (doubling(19) + &" log \"$A\"\n".repeat(200), "f: more than 64 MiB"),
         (
             "global\n".to_owned() + &"a b c d e f g h\n".repeat(250_000),
             "f: more than 2000000 words",
@@ -382,5 +382,20 @@ fn servers_in_turn_become_least_connections() {
         ));
         assert_eq!((value(&result, "policy"), result.todos), (None, 0), "{}", result.text);
         assert!(result.text.contains(&format!("# f:3: {method}: ")), "{}", result.text);
+    }
+}
+
+#[test]
+fn a_variable_in_an_acl_is_expanded_only_in_double_quotes() {
+    for (word, pattern) in [("$SET", "$SET*"), ("\"$SET\"", "10.0.0.1*")] {
+        let text = format!(
+            "listen m\n bind :1883\n tcp-request inspect-delay 5s\n tcp-request content reject if \
+             {{ req.payload(0,0),mqtt_field_value(connect,client_identifier) -m beg {word} }}\n \
+             server a $SET:1883\n"
+        );
+        let files = Folder(&[("f", &text), ("$SET", "10.0.0.1")]);
+        let result = import(&["f".to_owned()], &files).unwrap().text;
+        assert!(result.contains(&format!("client_ids = [\"{pattern}\"]")), "{result}");
+        assert!(result.contains("endpoints = [\"10.0.0.1:1883\"]"), "{result}");
     }
 }

@@ -64,7 +64,7 @@ pub(super) fn split(
                 let text = escaped(&mut chars, is_quoted);
                 push_literal(word.get_or_insert_default(), &text);
             }
-            '$' if is_quoted || !is_check(&words) => {
+            '$' if is_quoted || is_before_address(&words) => {
                 let Expansion { text, is_list, guess } = expanded(line, at, &mut chars, variable)?;
                 added_bytes += text.len();
                 guesses.extend(guess.map(|guess| VariableGuess { word: words.len(), ..guess }));
@@ -96,10 +96,21 @@ fn push_literal(word: &mut String, text: &str) {
     }
 }
 
-/// Whether a line has the text of a health check, in which HAProxy takes a dollar sign outside of
-/// double quotes as it is. It expands one in an address, and accepts none in a number.
-fn is_check(words: &[String]) -> bool {
-    words.first().is_some_and(|keyword| is_listed("http-check option tcp-check", keyword))
+/// Whether the next word of a line is the address of a socket. Only there does HAProxy expand a
+/// variable outside of double quotes. Elsewhere, as in an ACL, the dollar sign is text.
+fn is_before_address(words: &[String]) -> bool {
+    let Some((keyword, arguments)) = words.split_first() else { return false };
+    match (keyword.as_str(), arguments) {
+        ("bind" | "dgram-bind" | "source", [])
+        | ("frontend" | "listen" | "nameserver" | "peer" | "server", [_])
+        | ("server-template", [_, _]) => true,
+        ("stats", [kind]) => kind == "socket",
+        ("http-check" | "tcp-check", [action, .., last]) => action == "connect" && last == "addr",
+        ("default-server" | "server" | "server-template" | "source", [.., last]) => {
+            is_listed("addr source usesrc", last)
+        }
+        _ => false,
+    }
 }
 
 fn escaped(chars: &mut Peekable<CharIndices<'_>>, is_quoted: bool) -> String {
@@ -207,12 +218,14 @@ mod tests {
 
     #[test]
     fn variables_are_replaced_and_unset_ones_stay() {
-        check("\":${PORT}\" :$PORT", Ok(&[":1883", ":1883"]));
+        check("\":${PORT}\"", Ok(&[":1883"]));
+        check("bind :$PORT", Ok(&["bind", ":1883"]));
+        check("server a b source :$PORT", Ok(&["server", "a", "b", "source", ":1883"]));
         check("\"${HOST-127.0.0.1}:${PORT-1}\"", Ok(&["127.0.0.1:1883"]));
-        check("${HOST}:1 ${LIST[*]}", Ok(&["${HOST}:1", "${LIST}"]));
+        check("server a ${HOST}:1 \"${LIST[*]}\"", Ok(&["server", "a", "${HOST}:1", "${LIST}"]));
         check("'${PORT}'", Ok(&["$${PORT}"]));
-        check("${PORT", Err(SyntaxError::Variable));
-        check("a$ $", Ok(&["a$", "$"]));
+        check("bind ${PORT", Err(SyntaxError::Variable));
+        check("\"a$\" $", Ok(&["a$", "$"]));
     }
 
     #[test]
@@ -226,6 +239,7 @@ mod tests {
         for word in [r#""\${PORT}""#, r"\x24{PORT}", "'$'{PORT}", r#""$\x7bPORT}""#, "${PORT}"] {
             check(&format!("http-check {word}"), Ok(&["http-check", "$${PORT}"]));
         }
+        check("acl a src $PORT", Ok(&["acl", "a", "src", "$PORT"]));
         check(r#"http-check a$PORT \$ "$PORT""#, Ok(&["http-check", "a$PORT", r"\$", "1883"]));
     }
 }
