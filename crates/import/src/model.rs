@@ -11,7 +11,7 @@ use crate::sources::{FileAccess, InputFiles};
 use crate::value::{TomlTable, TomlValue};
 use crate::{conflicts, dashboard, unread};
 use std::collections::{HashMap, HashSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Maximum number of ports in a range such as `1883-1890`.
 const PORTS_MAX: u16 = 64;
@@ -203,6 +203,11 @@ pub(crate) fn host_of(text: &str) -> String {
         Err(_) if host == "localhost" => Ipv4Addr::LOCALHOST.to_string(),
         Err(_) => host,
     }
+}
+
+/// Whether a host is the wildcard address of IPv6, in any spelling: `::`, `[::0]`.
+pub(crate) fn is_ipv6_wildcard(host: &str) -> bool {
+    host.trim_matches(['[', ']']).parse() == Ok(Ipv6Addr::UNSPECIFIED)
 }
 
 /// Why tidegate cannot listen on an address.

@@ -399,3 +399,15 @@ fn a_variable_in_an_acl_is_expanded_only_in_double_quotes() {
         assert!(result.contains("endpoints = [\"10.0.0.1:1883\"]"), "{result}");
     }
 }
+
+#[test]
+fn each_spelling_of_a_socket_for_both_families_has_the_same_result() {
+    let nginx =
+        "stream { server { listen ANY:1883 ipv6only=off; deny ::/0; proxy_pass 10.0.0.1:1883; } }";
+    let haproxy = "listen m\n bind ANY:1883\n server a 10.0.0.1:1883\n";
+    for (source, any) in [(nginx, "[::0]"), (haproxy, "[0::0]"), (haproxy, "ipv6@")] {
+        let usual = convert(&source.replace("ANY", "[::]"));
+        let other = convert(&source.replace("ANY", any));
+        assert_eq!((other.text.replace(any, "[::]"), other.lists), (usual.text, usual.lists));
+    }
+}

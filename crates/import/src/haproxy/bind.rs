@@ -2,7 +2,7 @@
 
 use super::parameters::Parameters;
 use crate::ledger::{Difference, Line, Statement, WordLedger};
-use crate::model::{DraftListener, ListenError, each_port};
+use crate::model::{DraftListener, ListenError, each_port, is_ipv6_wildcard};
 use crate::note::{NoteLevel, Notes};
 use crate::ports::UnconvertedPort;
 
@@ -83,11 +83,11 @@ fn address(text: &str, is_v6_only: bool) -> Result<Vec<String>, ListenError> {
     }
     let (host, ports) = text.rsplit_once(':').ok_or(ListenError::NoPort)?;
     let host = host.trim_matches(['[', ']']);
+    let is_all_ipv6 = is_ipv6_wildcard(host) || (family.ends_with('6') && matches!(host, "" | "*"));
     let hosts: &[&str] = match host {
-        "" | "*" if family.ends_with('6') => &["[::]"],
+        _ if is_all_ipv6 && is_v6_only => &["[::]"],
+        _ if is_all_ipv6 => &["0.0.0.0", "[::]"],
         "" | "*" | "0.0.0.0" => &["0.0.0.0"],
-        "::" if is_v6_only => &["[::]"],
-        "::" => &["0.0.0.0", "[::]"],
         "localhost" => &["127.0.0.1"],
         _ => &[],
     };
@@ -111,7 +111,9 @@ mod tests {
             (":1883", false, Ok("0.0.0.0:1883")),
             (":::1883", false, Ok("0.0.0.0:1883 [::]:1883")),
             ("[::]:1883", true, Ok("[::]:1883")),
-            ("ipv6@:1883", false, Ok("[::]:1883")),
+            ("[::0]:1883", false, Ok("0.0.0.0:1883 [::]:1883")),
+            ("ipv6@:1883", false, Ok("0.0.0.0:1883 [::]:1883")),
+            ("ipv6@:1883", true, Ok("[::]:1883")),
             ("ipv4@10.0.0.5:1883", false, Ok("10.0.0.5:1883")),
             ("fd00::5:1883", false, Ok("[fd00::5]:1883")),
             ("10.0.0.5:1883-1884", false, Ok("10.0.0.5:1883 10.0.0.5:1884")),

@@ -7,6 +7,7 @@ use crate::differences::SOCKET_BUFFERS;
 use crate::ledger::{Line, Statement, WordLedger, is_listed};
 use crate::model::{
     DraftConfig, DraftListener, DraftProtocol, GUESS_PREFIX, ListenError, each_port,
+    is_ipv6_wildcard,
 };
 use crate::note::{NoteLevel, Notes};
 use crate::ports::UnconvertedPort;
@@ -96,7 +97,8 @@ fn addresses(directive: &Statement, default_port: Option<u16>) -> Result<Vec<Str
     };
     let hosts = match host {
         "*" | "" => vec!["0.0.0.0"],
-        "[::]" if has("ipv6only=off") => vec!["0.0.0.0", "[::]"],
+        _ if is_ipv6_wildcard(host) && has("ipv6only=off") => vec!["0.0.0.0", "[::]"],
+        _ if is_ipv6_wildcard(host) => vec!["[::]"],
         "localhost" => vec!["127.0.0.1"],
         host => vec![host],
     };
@@ -207,7 +209,8 @@ pub(super) fn access(
 /// Whether the socket also accepts IPv4 clients, which NGINX then sees as `::ffff:192.0.2.1`.
 pub(super) fn has_both_families(ledger: &WordLedger<'_>) -> bool {
     ledger.last("listen").is_some_and(|line| {
-        line.word(1).starts_with("[::]") && line.words.iter().any(|word| word == "ipv6only=off")
+        let host = line.word(1).split(']').next().unwrap_or_default();
+        is_ipv6_wildcard(host) && line.words.iter().any(|word| word == "ipv6only=off")
     })
 }
 
@@ -346,6 +349,7 @@ mod tests {
             ("10.0.0.5:1883 ssl", Ok("10.0.0.5:1883")),
             ("[::]:1883", Ok("[::]:1883")),
             ("[::]:1883 ipv6only=off", Ok("0.0.0.0:1883 [::]:1883")),
+            ("[::0]:1883 ipv6only=off", Ok("0.0.0.0:1883 [::]:1883")),
             ("[fd00::5]", Ok("[fd00::5]:80")),
             ("10.0.0.5", Ok("10.0.0.5:80")),
             ("1883-1884", Ok("0.0.0.0:1883 0.0.0.0:1884")),
