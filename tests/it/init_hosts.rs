@@ -97,6 +97,15 @@ fn what_is_on_loopback_gets_a_todo_unless_the_tier_is_there_too() {
         ),
         (format!("resolvers r\n nameserver n 127.0.0.11:53\n{discovered}"), "127.0.0.11:53"),
         (format!("{MQTT} bind 127.0.0.1:1885\n"), "127.0.0.1:1885"),
+        (format!("{MQTT} tcp-request connection reject unless LOCALHOST\n"), "access rules"),
+        (
+            format!("{MQTT} tcp-request connection expect-proxy layer4 if {{ src 127.0.0.1 }}\n"),
+            "accept_proxy.from",
+        ),
+        (
+            format!("{MQTT} use_backend b if LOCALHOST\nbackend b\n server a 10.0.0.12:1883\n"),
+            "a rule is only for",
+        ),
     ] {
         let moved = Written::of(&source, TIER);
         assert!(matches!(moved.todos()[..], [todo] if todo.contains(named)), "{}", moved.text);
@@ -104,6 +113,9 @@ fn what_is_on_loopback_gets_a_todo_unless_the_tier_is_there_too() {
         let beside = Written::of(&source, "--tier 127.0.0.2 --port-offset 10000");
         assert!(beside.todos().is_empty(), "{}", beside.text);
     }
+    let wider =
+        format!("{MQTT} tcp-request connection reject unless {{ src 127.0.0.1 10.0.1.9 }}\n");
+    assert!(Written::of(&wider, TIER).todos().is_empty());
 }
 
 #[test]

@@ -128,6 +128,7 @@ struct LimitRule {
 pub(crate) struct ConvertedAccess {
     rules: AccessRules,
     settings: TomlTable,
+    serves_only_loopback: bool,
     /// The level, the subject and the text of each comment.
     notes: Vec<(NoteLevel, String, String)>,
 }
@@ -208,6 +209,7 @@ impl AccessRules {
             listener.notes.add(listener.pos, what, text.clone(), *level);
         }
         listener.settings.extend(converted.settings.clone());
+        listener.serves_only_loopback = converted.serves_only_loopback;
         config.last_access = Some(converted);
     }
 
@@ -251,7 +253,8 @@ impl AccessRules {
             });
             settings.set_some(&format!("{verb}_file"), path);
         }
-        ConvertedAccess { rules: self, settings, notes }
+        let serves_only_loopback = self.refused().complement().is_loopback();
+        ConvertedAccess { rules: self, settings, serves_only_loopback, notes }
     }
 
     /// The contents of `allow_file`, `deny_file` and `only_file`, in that order. `allow_file` gets

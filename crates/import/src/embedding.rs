@@ -177,7 +177,7 @@ impl<'f> ImportedTables<'f> {
     }
 
     /// Adds a TODO for each broker and name server that other hosts may not reach: those on
-    /// loopback, and names in /etc/hosts.
+    /// loopback, and names in /etc/hosts. Rules for clients on loopback get one, too.
     pub fn report_old_host(&mut self) {
         old_host::report(&mut self.0);
     }

@@ -96,6 +96,8 @@ pub(crate) struct DraftListener {
     pub(crate) is_dashboard: bool,
     /// It may be for a web application, so it is commented out and must not affect the others.
     pub(crate) is_guess: bool,
+    /// The access rules refuse all clients but those on loopback.
+    pub(crate) serves_only_loopback: bool,
     pub(crate) notes: Notes,
 }
 

@@ -1,7 +1,10 @@
-//! Finds the brokers and name servers that only the host of the source can reach or look up.
+//! Finds the brokers and name servers that only the host of the source can reach or look up, and
+//! the rules for programs on that host.
 
-use crate::model::{DraftConfig, host_of};
+use crate::model::{DraftConfig, DraftListener, host_of};
+use crate::ranges::IpRangeSet;
 use crate::resolver;
+use crate::value::TomlValue;
 use std::net::IpAddr;
 
 /// Adds a TODO for each of them. The settings stay, because the new hosts may have the same.
@@ -27,6 +30,40 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
             config.notes.todo(resolver.pos, server, text);
         }
     }
+    config.listeners_mut().for_each(report_rules);
+}
+
+/// A program on the old host comes from another address than loopback when it connects to a new one.
+fn report_rules(listener: &mut DraftListener) {
+    for key in ["accept_proxy.from", "trust_forwarded.from"] {
+        if entries(listener.settings.get(key)).any(is_loopback) {
+            let text = "trusts a proxy on the old host's loopback; run that proxy on each new host, or write the address from which it will connect";
+            listener.notes.todo(listener.pos, key, text);
+        }
+    }
+    let mut routes = listener.rules.iter().filter_map(|rule| rule.get("address"));
+    if routes.any(|addresses| entries(Some(addresses)).all(is_loopback)) {
+        let text = "a rule is only for programs on the old host's loopback; write the address from which they will connect";
+        listener.notes.todo(listener.pos, "rules", text);
+    }
+    if listener.serves_only_loopback {
+        let text = "only programs on the old host's loopback were served; run them on the new hosts, or allow the address from which they will connect";
+        listener.notes.todo(listener.pos, "access rules", text);
+    }
+}
+
+/// The texts of a value that has one or a list.
+fn entries(value: Option<&TomlValue>) -> impl Iterator<Item = &str> {
+    let values = match value {
+        Some(TomlValue::List(values)) => values.as_slice(),
+        Some(value) => std::slice::from_ref(value),
+        None => &[],
+    };
+    values.iter().filter_map(TomlValue::text)
+}
+
+fn is_loopback(network: &str) -> bool {
+    IpRangeSet::new(network.parse().ok()).is_loopback()
 }
 
 /// Whether a connection to this host stays on the machine that makes it (RFC 6761 §6.3).

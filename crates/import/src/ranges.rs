@@ -40,6 +40,12 @@ impl IpRangeSet {
         last(&self.v4) == Some(u32::MAX.into()) && last(&self.v6) == Some(u128::MAX)
     }
 
+    /// Whether the set has addresses, and all of them are on loopback.
+    pub(crate) fn is_loopback(&self) -> bool {
+        let loopback = Self { v4: vec![(127 << 24, (128 << 24) - 1)], v6: vec![(1, 1)] };
+        !self.is_empty() && self.without(&loopback).is_empty()
+    }
+
     pub(crate) fn union<'a>(sets: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut all = Self::default();
         for set in sets {
