@@ -329,3 +329,22 @@ fn one_http_check_for_two_brokers_of_a_host_is_a_warning() {
         assert_eq!(paths(&warnings).contains(&"pools.p.health"), is_shared, "{text}");
     }
 }
+
+#[test]
+fn one_http_check_for_a_broker_and_its_fallback_is_a_warning() {
+    for (broker, health, is_shared) in [
+        ("10.0.0.1:1884", "probe = 'http'", true),
+        ("10.0.0.1:1883", "probe = 'http'", false),
+        ("10.0.0.2:1884", "probe = 'http'", false),
+        ("10.0.0.1:1884", "probe = 'http', port = 18084", false),
+        ("10.0.0.1:1884", "probe = 'mqtt'", false),
+    ] {
+        let text = format!(
+            "listeners = [{{ bind = '127.0.0.1:1883', pool = 'p' }}]\n\
+             [pools.p]\nendpoints = ['10.0.0.1:1883']\nhealth.probe = 'http'\nfallback = 'q'\n\
+             [pools.q]\nendpoints = ['{broker}']\nhealth = {{ {health} }}"
+        );
+        let warnings = parse(Path::new("tidegate.toml"), &text, &BareHost).unwrap().warnings;
+        assert_eq!(paths(&warnings).contains(&"pools.p.health"), is_shared, "{text}");
+    }
+}

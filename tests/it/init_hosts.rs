@@ -140,6 +140,18 @@ fn emqx_nodes_on_one_host_do_not_get_one_check_of_the_api() {
 }
 
 #[test]
+fn an_emqx_node_and_its_fallback_on_one_host_do_not_get_one_check_of_the_api() {
+    for (spare, todos) in [("10.0.0.11:1884", 2), ("10.0.0.12:1884", 0), ("10.0.0.11:1883", 0)] {
+        let source = format!(
+            "{MQTT} use_backend spare if {{ nbsrv(mqtt) eq 0 }}\nbackend spare\n server b {spare} check\n"
+        );
+        let written = Written::of(&source, &format!("--emqx {TIER}"));
+        assert_eq!(written.todos().len(), todos, "{}", written.text);
+        assert_eq!(written.text.contains("\nhealth.probe = \"http\""), todos == 0);
+    }
+}
+
+#[test]
 fn the_output_names_what_prevents_the_gain_and_the_edits_of_the_guide_bring_it() {
     let servers = |port: u16| format!(" server a 10.0.0.11:{port}\n server b 10.0.0.12:{port}\n");
     let source = format!(

@@ -9,7 +9,7 @@ use crate::protocol::has_dashboard_port;
 use crate::sources::{FileAccess, ImportError, join};
 use crate::value::{TomlTable, TomlValue};
 use crate::{ImportOutput, LeftOutPort, old_host, ports, unread, writer};
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 /// The keys of listeners and pools whose values are paths, also in the tables within them.
 const PATH_KEYS: [&str; 9] =
@@ -222,11 +222,12 @@ impl<'f> ImportedTables<'f> {
             // All ports are unusual, and the operator has said that EMQX is behind them.
             serving = self.pools_where(|_, _| true);
         }
+        let sharing = self.pools_with_shared_host();
         let pools = self.0.pools.iter_mut().filter(|pool| serving.contains(&pool.name));
         let prepare = |pool: &mut DraftPool| {
             let check = if pool.settings.get("health.probe") == Some(&"http".into()) {
                 EmqxCheck::OwnHttp
-            } else if has_shared_host(pool) {
+            } else if sharing.contains(&pool.name) {
                 pool.notes.todo(pool.pos, "--emqx", SHARED_HOST);
                 EmqxCheck::SharedHost
             } else {
@@ -246,6 +247,22 @@ impl<'f> ImportedTables<'f> {
         pools.map(prepare).collect()
     }
 
+    /// The names of the pools with a node that shares its host with another one of the pool, or
+    /// with one on the other side of a fallback.
+    fn pools_with_shared_host(&self) -> HashSet<String> {
+        let mut names = HashSet::new();
+        for pool in &self.0.pools {
+            if has_shared_host(pool) {
+                names.insert(pool.name.clone());
+            }
+            let fallback = pool.fallback.as_ref().and_then(|name| self.0.pool(name));
+            if let Some(fallback) = fallback.filter(|fallback| share_host(pool, fallback)) {
+                names.extend([pool.name.clone(), fallback.name.clone()]);
+            }
+        }
+        names
+    }
+
     /// The names of the pools that meet a condition with one of their listeners. Those of web
     /// applications and dashboards are left out.
     fn pools_where(
@@ -263,9 +280,16 @@ impl<'f> ImportedTables<'f> {
 }
 
 fn has_shared_host(pool: &DraftPool) -> bool {
-    let addresses = pool.endpoints.iter().map(|endpoint| &endpoint.address).chain(&pool.names);
     let mut hosts = HashSet::new();
-    !addresses.into_iter().all(|address| hosts.insert(host_of(address)))
+    !pool.addresses().all(|address| hosts.insert(host_of(address)))
+}
+
+/// Whether two pools have different ports of one host. With the same port, it is the same node.
+fn share_host(pool: &DraftPool, other: &DraftPool) -> bool {
+    let ports: HashMap<_, _> = pool.addresses().map(|own| (host_of(own), port_of(own))).collect();
+    other
+        .addresses()
+        .any(|address| ports.get(&host_of(address)).is_some_and(|port| *port != port_of(address)))
 }
 
 /// Removes the health check and `on_down`. Intervals and counts that suit another check would

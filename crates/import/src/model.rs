@@ -244,9 +244,14 @@ pub(crate) fn each_port(
 }
 
 impl DraftPool {
+    /// The addresses of its endpoints, and the URLs for `discover`.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &str> {
+        let endpoints = self.endpoints.iter().map(|endpoint| &endpoint.address);
+        endpoints.chain(&self.names).map(String::as_str)
+    }
+
     pub(crate) fn ports(&self) -> Vec<u16> {
-        let addresses = self.endpoints.iter().map(|endpoint| &endpoint.address);
-        addresses.chain(&self.names).filter_map(|address| port_of(address)).collect()
+        self.addresses().filter_map(port_of).collect()
     }
 
     /// Moves DNS names that stand for several brokers to `discover`. That key cannot be combined

@@ -3,7 +3,8 @@
 use super::listener::COMPARED_MAX;
 use super::pool::AFFINITIES;
 use super::{
-    ConflictIndex, ListenerSettings, addresses, capacity, deadlines, exemptions, legacy, timeouts,
+    ConflictIndex, ListenerSettings, addresses, capacity, deadlines, exemptions, legacy,
+    shared_host, timeouts,
 };
 use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
@@ -38,6 +39,11 @@ pub(super) fn check(
     }
     let pools = config.pools.iter();
     let pools: HashMap<_, _> = pools.map(|pool| (&pool.pool.name, pool)).collect();
+    for pool in &config.pools {
+        let next = |pool: &&PoolConfig| pools.get(fallback_of(pool)?).copied();
+        let chain = std::iter::successors(next(&pool), next).take(FALLBACKS_MAX);
+        shared_host::check_fallbacks(context, pool, chain);
+    }
     let mut last_lists = None;
     for (path, listener) in listeners {
         exemptions::check(context, config, path, listener, &mut last_lists);

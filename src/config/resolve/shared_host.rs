@@ -1,5 +1,8 @@
-//! Warns of a pool in which one HTTP health check would decide about two brokers.
+//! Warns where one HTTP health check would decide about two brokers: in a pool, or in a pool and
+//! its fallback.
 
+use crate::config::context::ConfigContext;
+use crate::config::settings::PoolConfig;
 use crate::config::table::ConfigTable;
 use std::collections::HashMap;
 use tidegate_brokers::discovery::{DnsSource, Source};
@@ -16,6 +19,26 @@ pub(super) fn check(table: &ConfigTable<'_>, source: &Source, probe: &Probe) {
             "port {port} of {host} decides about several brokers, so all of them get no clients when one stops; give each broker an address of its own, or write probe = \"mqtt\""
         );
         table.warning("health", message);
+    }
+}
+
+/// Compares a pool with its fallbacks, which would be down just when they are needed.
+pub(super) fn check_fallbacks<'p>(
+    context: &ConfigContext<'_>,
+    pool: &PoolConfig,
+    fallbacks: impl Iterator<Item = &'p PoolConfig>,
+) {
+    let Probe::Http { port: Some(port), .. } = pool.health.probe else { return };
+    let ports: HashMap<_, _> = brokers(&pool.source).collect();
+    let shared = fallbacks
+        .filter(|other| matches!(other.health.probe, Probe::Http { port: Some(same), .. } if same == port))
+        .flat_map(|other| brokers(&other.source))
+        .find(|(host, other)| ports.get(host).is_some_and(|own| own != other));
+    if let Some((host, _)) = shared {
+        let message = format_args!(
+            "port {port} of {host} also decides about a broker of the fallback, so both get no clients when one stops; give each broker an address of its own, or write probe = \"mqtt\""
+        );
+        context.warning_at(&format!("pools.{}.health", pool.pool.name), message);
     }
 }
 
