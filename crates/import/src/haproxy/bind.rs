@@ -73,7 +73,7 @@ pub(super) fn socket(
 
 /// `*:1883`, `:::1883`, `10.0.0.5:1883-1885`. IPv6 for all addresses includes IPv4 on Linux, unless
 /// `v6only` is set.
-fn address(text: &str, is_v6_only: bool) -> Result<Vec<String>, ListenError> {
+pub(super) fn address(text: &str, is_v6_only: bool) -> Result<Vec<String>, ListenError> {
     let (family, text) = text.split_once('@').unwrap_or(("", text));
     if family.starts_with("quic") || family.starts_with("udp") {
         return Err(ListenError::Udp);

@@ -1,12 +1,13 @@
 //! The sections other than `defaults`, `frontend`, `backend` and `listen`.
 
-use super::keywords;
 use super::section::HaproxySections;
 use super::store::{BaseFolders, CertificateStores};
+use super::{bind, keywords};
 use crate::differences::{BROKER_TLS, ONLY_IPV6, RECORD_SIZE, SESSION_LIFETIME, SOCKET_BUFFERS};
 use crate::ledger::{Difference, Line, Statement, WordLedger, is_listed};
-use crate::model::DraftConfig;
+use crate::model::{DraftConfig, ListenError};
 use crate::note::{NoteLevel, Notes};
+use crate::ports::UnconvertedPort;
 use crate::resolver::DraftResolver;
 use crate::sources::join;
 use crate::value::size;
@@ -112,6 +113,7 @@ impl<'s> Global<'s> {
         config.notes.extend(notes);
         sections.of_kind("global").for_each(Statement::settle);
         other_sections(sections, config);
+        config.unconverted.extend(own_ports(sections));
         Self { certificates, authority_base, verifies_servers, buffer_bytes, tls_lines, closers }
     }
 }
@@ -184,6 +186,41 @@ fn resolvers(section: &Statement, config: &mut DraftConfig<'_>) {
         .ignore(|line| is_listed("accepted_payload_size resolve_retries timeout", line.keyword()));
     config.notes.extend(ledger.finish(&mut config.left_out));
     section.settle();
+}
+
+/// The ports on which HAProxy serves no proxy, but its commands, its peers or log messages.
+fn own_ports(sections: &HaproxySections) -> Vec<UnconvertedPort> {
+    const PEERS: &str = "for the peers of HAProxy";
+    let mut ports = Vec::new();
+    for section in sections.all() {
+        for line in &section.block {
+            let (texts, why) = match (section.keyword(), line.keyword()) {
+                ("global", "stats") if line.word(1) == "socket" => {
+                    (line.word(2).to_owned(), "for the commands of HAProxy")
+                }
+                ("log-forward", "bind" | "dgram-bind") => {
+                    (line.word(1).to_owned(), "for log messages")
+                }
+                ("peers", "bind") => (line.word(1).to_owned(), PEERS),
+                // The peer with the name of the host is the local one, and that name is unknown.
+                ("peers", "peer") => match line.word(2).rsplit_once(':') {
+                    Some((_, port)) => (format!(":{port}"), PEERS),
+                    None => continue,
+                },
+                _ => continue,
+            };
+            for text in texts.split(',') {
+                let addresses = match bind::address(text, true) {
+                    Ok(addresses) => addresses,
+                    Err(ListenError::NotIp | ListenError::NoPort) => continue,
+                    Err(_) => vec![text.to_owned()],
+                };
+                let port = |address: &String| UnconvertedPort::unsupported(line.pos, address, why);
+                ports.extend(addresses.iter().map(port));
+            }
+        }
+    }
+    ports
 }
 
 fn other_sections(sections: &HaproxySections, config: &mut DraftConfig<'_>) {
