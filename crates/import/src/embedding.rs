@@ -121,8 +121,7 @@ impl<'f> ImportedTables<'f> {
     /// The names of the pools in which a hash chooses among several brokers, whatever their load.
     pub fn hashing_pool_names(&self) -> Vec<String> {
         let pools = self.0.pools.iter().filter(|pool| {
-            let has_choice = pool.endpoints.len() > 1 || !pool.names.is_empty();
-            !pool.is_commented_out && has_choice && pool.settings.has("affinity_strict")
+            !pool.is_commented_out && pool.has_choice() && pool.settings.has("affinity_strict")
         });
         pools.map(|pool| pool.name.clone()).collect()
     }

@@ -273,6 +273,11 @@ impl DraftPool {
         }
     }
 
+    /// Whether there may be several brokers to choose from. One name can stand for many.
+    pub(crate) fn has_choice(&self) -> bool {
+        self.endpoints.len() > 1 || !self.names.is_empty()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.endpoints.is_empty() && self.names.is_empty()
     }

@@ -411,3 +411,10 @@ fn each_spelling_of_a_socket_for_both_families_has_the_same_result() {
         assert_eq!((other.text.replace(any, "[::]"), other.lists), (usual.text, usual.lists));
     }
 }
+
+#[test]
+fn a_changed_method_is_explained_for_one_name_of_several_brokers() {
+    let text = "listen m\n bind :1883\n balance roundrobin\n server-template e 3 emqx.test:1883\n";
+    let result = convert(text).text;
+    assert!(result.contains("roundrobin: HAProxy takes the servers in turn"), "{result}");
+}

@@ -381,7 +381,7 @@ fn policy(pool: &mut DraftPool, ledger: &WordLedger<'_>, context: &ImportContext
             pool.set_strict_affinity(key, line, NO_STICK_TABLE);
         }
     }
-    let has_choice = pool.endpoints.len() + pool.names.len() > 1 && !pool.settings.has("affinity");
+    let has_choice = pool.has_choice() && !pool.settings.has("affinity");
     let Some(line) = ledger.last("balance") else {
         if has_choice {
             let text = "not set, so HAProxy takes the servers in turn, or since 3.3 the better of two random ones; here, the one with the fewest connections is next, unless policy is \"round-robin\" or \"random-two\"";

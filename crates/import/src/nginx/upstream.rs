@@ -111,7 +111,7 @@ fn from_upstream(
             _ => {}
         }
     }
-    if methods.is_empty() && pool.endpoints.len() + pool.names.len() > 1 {
+    if methods.is_empty() && pool.has_choice() {
         let text = "without a method, NGINX takes the servers in turn; here, the one with the fewest connections is next, unless policy = \"round-robin\"";
         pool.notes.explain(upstream.pos, "upstream", text);
     }
