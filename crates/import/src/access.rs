@@ -234,7 +234,7 @@ impl AccessRules {
         }
         if !self.follows_changes(&lists) {
             let text = format!(
-                "the files of this listener treat clients as before today, but not after every change of {}, because they do not represent all rules beside it. Compare them with the rules: allow_file prevails over deny_file, and deny_file over only_file (docs/access-control.md)",
+                "this listener serves the same clients now, but a change of {} can have another effect than in HAProxy. Compare its files with the rules: allow_file prevails over deny_file, and deny_file over only_file (docs/access-control.md)",
                 kept.join(" or ")
             );
             notes.push((NoteLevel::Todo, "access rules".to_owned(), text));

@@ -77,7 +77,7 @@ fn a_rule_that_would_matter_after_a_change_of_a_list_gets_a_todo() {
         let result = Source::new(&format!("{lines}; default_backend a")).import();
         let todos: Vec<_> = result.text.lines().filter(|line| line.starts_with("# TODO")).collect();
         assert_eq!(todos.len(), usize::from(changing.is_some()), "{lines}\n{}", result.text);
-        assert!(changing.is_none_or(|file| todos[0].contains(&format!("change of {file},"))));
+        assert!(changing.is_none_or(|file| todos[0].contains(&format!("change of {file} can"))));
     }
 }
 
