@@ -1,7 +1,7 @@
 """Devices with a will and a persistent session, and the application that sends them numbered messages with QoS 1.
 
 Of four devices, three use Paho and one gmqtt. Half speak MQTT 5.0, and half 3.1.1. A device that has lost its connection tries the next
-address after a short pause, and subscribes only if its session is gone.
+address after a short pause, and subscribes again.
 """
 
 import asyncio
@@ -91,8 +91,8 @@ class Device:
         if self._has_subscribed and not is_session_present:
             self.lost_sessions += 1
             self._has_subscribed = False
-        if not self._has_subscribed:
-            client.subscribe(self._topic, qos=1)
+        # After a freeze, EMQX can report a session as present that lacks the subscription.
+        client.subscribe(self._topic, qos=1)
 
     def _on_suback(self, *_: object) -> None:
         self._has_subscribed = True

@@ -59,11 +59,18 @@ class Node:
         return result.stdout + result.stderr
 
     async def until_started(self) -> None:
-        """`/status` answers before the API has its other paths."""
+        """Raises SetupError with the node's log if it has exited."""
 
         async def status() -> tuple[int, bytes]:
-            async with asyncio.timeout(5):
-                return await http_get(self.host, API_PORT, "/api/v5/status")
+            try:
+                async with asyncio.timeout(5):
+                    # `/status` answers before the API has its other paths.
+                    return await http_get(self.host, API_PORT, "/api/v5/status")
+            except OSError:
+                if await run("docker", "inspect", "--format={{.State.Status}}", self.container) == "exited":
+                    raise SetupError(f"{self.name} has exited:\n{await run('docker', 'logs', '--tail=20', self.container)}") from None
+                await asyncio.sleep(0.5)
+                raise
 
         await eventually(status, lambda answer: answer[0] == 200, START_TIMEOUT_S)
 
