@@ -93,7 +93,7 @@ class Play:
     async def faults(self) -> None:
         faults = self.prediction["faults"]
         table = await firewall.add()
-        for at in sorted({time for fault in faults for time in fault["during"].values()}):
+        for at in sorted({moment for fault in faults for moment in fault["during"].values()}):
             await self._sleep_until(at)
             current = [fault for fault in faults if fault["during"]["start"] <= at < fault["during"]["end"]]
             for broker in self.brokers:
