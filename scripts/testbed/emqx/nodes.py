@@ -140,9 +140,9 @@ class Cluster:
         else:
             await self.api(users, "POST", {"user_id": user, "password": password})
 
-    async def clients(self, prefix: str, node: Node | None = None) -> list[dict[str, Any]]:
+    async def clients(self, prefix: str = "", node: Node | None = None) -> list[dict[str, Any]]:
         """Returns the API's view of the connected clients whose ids begin like this."""
-        found = await self.api(f"clients?limit=1000&conn_state=connected&like_clientid={prefix}", node=node)
+        found = await self.api("clients?limit=1000&conn_state=connected", node=node)
         return [each for each in found["data"] if each["clientid"].startswith(prefix)]
 
     async def api(self, path: str, method: str = "GET", body: object = None, node: Node | None = None) -> Any:

@@ -70,14 +70,8 @@ async def test_split_that_heals(sides, cluster):
         newcomers = [fleet.add(NEWCOMERS) for fleet in (sides.ours, sides.theirs)]
         await eventually(lambda: all(device.connects for side in newcomers for device in side), within_s=60)
         await eventually(lambda: all(device.received for device in newcomers[0]))
-        ours, theirs = [
-            sum(
-                client["node"] == cut_off.name
-                for client in await cluster.clients(fleet.name, cut_off)
-                if client["clientid"] in {device.id for device in side}
-            )
-            for fleet, side in zip((sides.ours, sides.theirs), newcomers, strict=True)
-        ]
+        there = {client["clientid"] for client in await cluster.clients(node=cut_off) if client["node"] == cut_off.name}
+        ours, theirs = (sum(device.id in there for device in side) for side in newcomers)
         print(f"of {NEWCOMERS} new devices, tidegate sent {ours} to the cut-off node and HAProxy {theirs};", end=" ")
         assert ours == 0
     await cluster.until_formed()

@@ -48,15 +48,11 @@ class Reader:
 
     async def announce_addresses(self, heading):
         section = Recipe.read(GUIDE, heading)
-        (name, bind), settings = (
-            re.findall(r'listeners\.tcp\.(\w+) \{\s*bind = "(.*)"', section.blocks("text")[0])[0],
-            section.blocks("toml")[0],
-        )
-        listener = f"listeners/tcp:{name}"
-        if not any(each["id"] == f"tcp:{name}" for each in await self.cluster.api("listeners")):
-            await self.cluster.api(listener, "POST", {"type": "tcp", "id": f"tcp:{name}", "bind": bind, "proxy_protocol": True})
+        ((name, bind),) = re.findall(r'listeners\.tcp\.(\w+) \{\s*bind = "(.*)"', section.blocks("text")[0])
+        listener = {"type": "tcp", "id": f"tcp:{name}", "bind": bind, "proxy_protocol": True}
+        await self.cluster.api(f"listeners/{listener['id']}", "POST", listener)
         # This tier lists its nodes, where that of the guide discovers them.
-        discover, proxy_protocol = settings.splitlines()
+        discover, proxy_protocol = section.blocks("toml")[0].splitlines()
         old, new = Transport.TCP.value, re.findall(r":(\d+)", discover)[0]
         self.tier.edit(lambda text: with_settings(text.replace(f':{old}"', f':{new}"'), proxy_protocol))
         await self.tier.command("reload", "--all")
