@@ -131,10 +131,7 @@ impl Closer {
 
     fn plan(&self, pool: &Pool, above: f64) -> Result<LevelRun, LevelObstacle> {
         let settings = pool.settings();
-        let mut state = state_of(pool, &self.wills);
-        let taking = state.endpoints.iter().filter(|endpoint| endpoint.load.takes_clients).count();
-        if let Some(obstacle) = LevelObstacle::of_policy(settings.policy, settings.affinity, taking)
-        {
+        if let Some(obstacle) = LevelObstacle::of_policy(settings.policy, settings.affinity) {
             return Err(obstacle);
         }
         if self
@@ -145,6 +142,7 @@ impl Closer {
         {
             return Err(LevelObstacle::UnderWay);
         }
+        let mut state = state_of(pool, &self.wills);
         let zones = settings.preferring_zones();
         let (view, peers) = (self.pools.jobs().view(), pool.peers());
         let own_id = view.as_ref().map_or("", |view| &view.own_id);

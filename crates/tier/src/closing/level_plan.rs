@@ -24,9 +24,6 @@ pub enum LevelObstacle {
     /// Clients would be spread over all endpoints, also over those that they have left.
     #[error("its policy round-robin ignores the brokers' connections; use least-connections")]
     RoundRobin,
-    /// Clients would reach an emptier endpoint only if it is one of their two.
-    #[error("its policy random-two compares only two of the brokers; use least-connections")]
-    RandomTwo,
     /// The share of this endpoint is about to change.
     #[error("{} is {}", .0, .1.label())]
     InDoubt(EndpointId, EndpointState),
@@ -42,13 +39,12 @@ pub enum LevelObstacle {
 }
 
 impl LevelObstacle {
-    /// Why closed clients would not end up at the emptier endpoints, if that is so. `endpoints` is
-    /// the number of those that take clients. Affinity decides before the policy does.
-    pub const fn of_policy(policy: Policy, affinity: Affinity, endpoints: usize) -> Option<Self> {
+    /// Why closed clients would not end up at the emptier endpoints, if that is so. Affinity
+    /// decides before the policy does. With `RandomTwo`, each round closes a part of the gap.
+    pub const fn of_policy(policy: Policy, affinity: Affinity) -> Option<Self> {
         match (policy, affinity) {
             (Policy::SourceHash, _) => Some(Self::SourceHash),
             (Policy::RoundRobin, Affinity::None) => Some(Self::RoundRobin),
-            (Policy::RandomTwo, Affinity::None) if endpoints > 2 => Some(Self::RandomTwo),
             (Policy::LeastConnections | Policy::RoundRobin | Policy::RandomTwo, _) => None,
         }
     }
@@ -222,17 +218,16 @@ mod tests {
     }
 
     #[test]
-    fn only_a_policy_that_finds_the_emptiest_endpoint_can_level() {
-        for (policy, affinity, endpoints, expected) in [
-            (Policy::LeastConnections, Affinity::None, 3, None),
-            (Policy::RoundRobin, Affinity::None, 2, Some(LevelObstacle::RoundRobin)),
-            (Policy::RoundRobin, Affinity::ClientId, 3, None),
-            (Policy::RandomTwo, Affinity::None, 2, None),
-            (Policy::RandomTwo, Affinity::None, 3, Some(LevelObstacle::RandomTwo)),
-            (Policy::SourceHash, Affinity::ClientId, 2, Some(LevelObstacle::SourceHash)),
+    fn only_a_policy_that_prefers_emptier_endpoints_can_level() {
+        for (policy, affinity, expected) in [
+            (Policy::LeastConnections, Affinity::None, None),
+            (Policy::RoundRobin, Affinity::None, Some(LevelObstacle::RoundRobin)),
+            (Policy::RoundRobin, Affinity::ClientId, None),
+            (Policy::RandomTwo, Affinity::None, None),
+            (Policy::SourceHash, Affinity::ClientId, Some(LevelObstacle::SourceHash)),
         ] {
-            let found = LevelObstacle::of_policy(policy, affinity, endpoints);
-            assert_eq!(found, expected, "{policy:?} {affinity:?} {endpoints}");
+            let found = LevelObstacle::of_policy(policy, affinity);
+            assert_eq!(found, expected, "{policy:?} {affinity:?}");
         }
     }
 }
