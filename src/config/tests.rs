@@ -348,3 +348,20 @@ fn one_http_check_for_a_broker_and_its_fallback_is_a_warning() {
         assert_eq!(paths(&warnings).contains(&"pools.p.health"), is_shared, "{text}");
     }
 }
+
+#[test]
+fn automatic_levelling_with_a_policy_that_cannot_level_is_a_warning() {
+    for (keys, is_useless) in [
+        ("policy = 'round-robin'\nlevel = {}", true),
+        ("policy = 'source-hash'\nlevel = {}", true),
+        ("policy = 'round-robin'\naffinity = 'client-id'\nlevel = {}", false),
+        ("policy = 'random-two'\nlevel = {}", false),
+        ("policy = 'round-robin'", false),
+    ] {
+        let text = format!(
+            "listeners = [{{ bind = '127.0.0.1:1883' }}]\n[pools.p]\nendpoints = ['10.0.0.1:1883']\n{keys}"
+        );
+        let warnings = parse(Path::new("tidegate.toml"), &text, &BareHost).unwrap().warnings;
+        assert_eq!(paths(&warnings).contains(&"pools.p.level"), is_useless, "{text}");
+    }
+}

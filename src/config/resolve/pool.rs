@@ -17,6 +17,7 @@ use tidegate_brokers::pool::{
     AdmissionSettings, Affinity, FallbackSettings, LevelSettings, OnDown, OutlierSettings, Policy,
     ProxyProtocol, Settings,
 };
+use tidegate_tier::closing::level_plan::LevelObstacle;
 use tidegate_tier::health::fallback::FallbackTimes;
 
 const POLICIES: [(&str, Policy); Policy::VARIANTS.len()] = [
@@ -124,6 +125,11 @@ fn settings(table: &ConfigTable<'_>, name: &str) -> (Settings, Option<ProxyProto
          others (docs/operations.md). `tidegate level` does it once. Default: connections stay where they are.",
         level,
     );
+    if pool.level.is_some()
+        && let Some(obstacle) = LevelObstacle::of_policy(pool.policy, pool.affinity)
+    {
+        table.warning("level", format_args!("has no effect in this pool, because {obstacle}"));
+    }
     pool.zones = zones::zones(table);
     (pool, proxy_protocol)
 }
