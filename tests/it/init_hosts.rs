@@ -162,6 +162,7 @@ fn the_output_names_what_prevents_the_gain_and_the_edits_of_the_guide_bring_it()
         "defaults\n timeout client 240s\n timeout server 240s\n\
          frontend mqtt\n bind *:1883\n default_backend mqtt_backend\n\
          frontend ws\n bind *:8083\n default_backend mqtt_ws_backend\n\
+         frontend wss\n bind *:8084\n default_backend mqtt_ws_backend\n\
          backend mqtt_backend\n stick-table type string len 32 size 100k\n \
          stick on req.payload(0,0),mqtt_field_value(connect,client_identifier)\n{}\
          backend mqtt_ws_backend\n balance roundrobin\n{}",
@@ -172,15 +173,16 @@ fn the_output_names_what_prevents_the_gain_and_the_edits_of_the_guide_bring_it()
     folder.write("source", &source);
     let (_, output, _) = init(&folder, "tier", &format!("--from source --emqx {TIER}"));
     let advice: Vec<_> = output.lines().filter_map(|line| line.split_once(": see docs/")).collect();
-    let subjects: Vec<_> = advice.iter().map(|(subject, _)| *subject).take(2).collect();
+    let subjects: Vec<_> = advice.iter().map(|(subject, _)| *subject).collect();
     assert_eq!(
         subjects,
         [
             "Pool mqtt_backend has sticky sessions, and does not count connections",
-            "Listener ws forwards clients unread, and can hold no wills"
+            "Listener ws forwards clients unread, and can hold no wills",
+            "Listener wss forwards clients unread, and can hold no wills"
         ]
     );
-    assert!(output.contains("with 0 TODOs") && advice.len() == 2, "{output}");
+    assert!(output.contains("with 0 TODOs"), "{output}");
 
     let (page, heading) = advice[0].1.split_once('#').unwrap();
     let page = fs::read_to_string(format!("docs/{page}")).unwrap();
@@ -192,6 +194,7 @@ fn the_output_names_what_prevents_the_gain_and_the_edits_of_the_guide_bring_it()
     let loaded = tidegate::config::load(&file).unwrap_or_else(|errors| panic!("{errors}"));
     let settings = loaded.redacted_json();
     assert_eq!(settings["listeners"][1]["protocol"], "mqtt-ws");
+    assert_eq!(settings["listeners"][2]["protocol"], "mqtt-ws");
     assert_eq!(settings["pools"]["mqtt_ws_backend"]["transport"], "ws");
     for pool in settings["pools"].as_object().unwrap().values() {
         assert_eq!([&pool["policy"], &pool["affinity"]], ["least-connections", "none"]);
