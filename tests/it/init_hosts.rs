@@ -113,6 +113,7 @@ fn what_is_on_loopback_gets_a_todo_unless_the_tier_is_there_too() {
     ] {
         let moved = Written::of(&source, TIER);
         assert!(matches!(moved.todos()[..], [todo] if todo.contains(named)), "{}", moved.text);
+        assert!(moved.todos()[0].contains("If you keep this host"), "{}", moved.text);
         assert!(moved.output.contains("with 1 TODO."), "{}", moved.output);
         let beside = Written::of(&source, "--tier 127.0.0.2 --port-offset 10000");
         assert!(beside.todos().is_empty(), "{}", beside.text);

@@ -15,19 +15,19 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
         for address in endpoints.chain(&pool.names) {
             let host = host_of(address);
             let text = if is_local(&host) {
-                "a broker on the old host, where each instance would connect to its own host instead; write an address at which all instances reach the broker, and let it listen there"
+                "a server on the old host, where each instance would connect to its own host instead; write an address at which all instances reach the server, and let it listen there"
             } else if listed.contains(&host) {
-                "this name is in /etc/hosts of the old host; make sure that it has the broker's address on the new hosts"
+                "this name is in /etc/hosts of the old host; make sure that it has the server's address on the new hosts"
             } else {
                 continue;
             };
-            pool.notes.todo(pool.pos, address, text);
+            pool.notes.todo(pool.pos, address, unless_kept(text));
         }
     }
     if let Some(resolver) = &config.resolver_in_use {
         for server in resolver.servers.iter().filter(|server| is_local(&host_of(server))) {
             let text = "a name server on the old host or in its container; write one that the new hosts reach into dns.servers, or delete that key";
-            config.notes.todo(resolver.pos, server, text);
+            config.notes.todo(resolver.pos, server, unless_kept(text));
         }
     }
     config.listeners_mut().for_each(report_rules);
@@ -38,18 +38,23 @@ fn report_rules(listener: &mut DraftListener) {
     for key in ["accept_proxy.from", "trust_forwarded.from"] {
         if entries(listener.settings.get(key)).any(is_loopback) {
             let text = "trusts a proxy on the old host's loopback; run that proxy on each new host, or write the address from which it will connect";
-            listener.notes.todo(listener.pos, key, text);
+            listener.notes.todo(listener.pos, key, unless_kept(text));
         }
     }
     let mut routes = listener.rules.iter().filter_map(|rule| rule.get("address"));
     if routes.any(|addresses| entries(Some(addresses)).all(is_loopback)) {
         let text = "a rule is only for programs on the old host's loopback; write the address from which they will connect";
-        listener.notes.todo(listener.pos, "rules", text);
+        listener.notes.todo(listener.pos, "rules", unless_kept(text));
     }
     if listener.serves_only_loopback {
         let text = "only programs on the old host's loopback were served; run them on the new hosts, or allow the address from which they will connect";
-        listener.notes.todo(listener.pos, "access rules", text);
+        listener.notes.todo(listener.pos, "access rules", unless_kept(text));
     }
+}
+
+/// Nothing in the source shows whether its host is one of the tier.
+fn unless_kept(todo: &str) -> String {
+    format!("{todo}. If you keep this host, leave it as it is")
 }
 
 /// The texts of a value that has one or a list.

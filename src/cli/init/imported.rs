@@ -10,6 +10,7 @@ use super::host::HostAddress;
 use super::placement::{self, Placement};
 use super::plan::{PlannedInstance, PortUse, TierPlan};
 use crate::cli::{CliError, import};
+use crate::config::{Environment as _, System};
 use anyhow::Context as _;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -70,8 +71,12 @@ impl ImportedSource {
             .filter_map(|port| Some(port.address.parse::<SocketAddr>().ok()?.ip()))
             .collect();
         let listeners = place(tables.listeners(), &others, tier, port_offset)?;
+        let binds = listeners.iter().filter_map(|listener| Some(listener.address?.ip()));
+        let known: Vec<_> = binds.chain(others).collect();
+        let keeps_host = placement::keeps_host(&known, tier, |ip| System.is_own_address(ip));
         for PlacedListener { imported, placement, .. } in &listeners {
             match placement.todo() {
+                Some(_) if keeps_host && *placement == Placement::Loopback => {}
                 Some(todo) if placement.is_commented_out() => {
                     tables.comment_out(&imported.name, todo);
                 }
@@ -82,7 +87,7 @@ impl ImportedSource {
         if !tier.is_empty() {
             tables.leave_out_source_addresses();
         }
-        if tier.first().is_some_and(|host| !host.is_loopback()) {
+        if !keeps_host && tier.first().is_some_and(|host| !host.is_loopback()) {
             tables.report_old_host();
         }
         let directory = std::env::current_dir().context("cannot resolve the working directory")?;

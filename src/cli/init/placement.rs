@@ -41,16 +41,16 @@ impl Placement {
         match self {
             Self::Unchanged | Self::OwnAddress => None,
             Self::Loopback => Some(
-                "only programs on the old host could connect here, and they do not reach the new hosts. Run them there, or write another address into bind",
+                "only programs on the old host could connect here, and they do not reach the new hosts. Run them there, or write another address into bind. If you keep this host, leave it as it is",
             ),
             Self::AllAddresses => Some(
                 "the source listened only on this address, but with a host name in --tier, an instance listens on all of its addresses. If that opens the listener to another network, write this host's address into bind",
             ),
             Self::Undecided => Some(
-                "the source has several addresses, and nothing shows which of them --tier replaces. This one belongs to the former host; write this host's address in the same network into bind",
+                "the source has several addresses, and nothing shows which of them --tier replaces. This one belongs to the former host; write this host's address in the same network into bind. If you keep the address, such as a virtual IP, leave it as it is",
             ),
             Self::Private => Some(
-                "the source listened only on this private address, and --tier has a public one or a host name, which would open the listener to other networks. Write this host's address in the same network into bind",
+                "the source listened only on this private address, and --tier has a public one or a host name, which would open the listener to other networks. Write this host's address in the same network into bind. If you keep the address, leave it as it is",
             ),
             Self::OtherNetwork => Some(
                 "the source has several addresses, and --tier names one for each host. Write this host's address in the same network into bind, and remove the # signs",
@@ -118,6 +118,16 @@ pub(super) fn place(
     placements
 }
 
+/// Whether the whole tier is on the host of the source, which listens on the `known` addresses.
+/// That the command runs on the tier's host does not show it, since the source may be a copy.
+pub(super) fn keeps_host(
+    known: &[IpAddr],
+    tier: &[HostAddress],
+    is_own: impl Fn(IpAddr) -> bool,
+) -> bool {
+    matches!(tier, [HostAddress::Ip(ip)] if known.contains(ip) && is_own(*ip))
+}
+
 const fn is_private(ip: IpAddr) -> bool {
     match ip {
         // The last is the shared address space of RFC 6598, which overlay networks use.
@@ -166,6 +176,20 @@ mod tests {
             let parsed: Vec<_> = binds.split(' ').map(|bind| bind.parse().unwrap()).collect();
             let hosts: Vec<_> = tier.split_whitespace().map(|host| host.parse().unwrap()).collect();
             assert_eq!(place(&parsed, &[], &hosts), expected, "{binds} for {tier}");
+        }
+    }
+
+    #[test]
+    fn a_host_is_kept_only_if_the_source_and_this_machine_have_the_address_of_the_tier() {
+        for (known, tier, is_own, expected) in [
+            ("10.0.0.5", "10.0.0.5", true, true),
+            ("10.0.0.5", "10.0.0.5", false, false),
+            ("0.0.0.0", "10.0.0.5", true, false),
+            ("10.0.0.5", "10.0.0.5 10.0.0.6", true, false),
+        ] {
+            let hosts: Vec<_> = tier.split(' ').map(|host| host.parse().unwrap()).collect();
+            let found = keeps_host(&[known.parse().unwrap()], &hosts, |_| is_own);
+            assert_eq!(found, expected, "{known} for {tier}");
         }
     }
 
