@@ -202,6 +202,17 @@ fn the_output_names_what_prevents_the_gain_and_the_edits_of_the_guide_bring_it()
     }
 }
 
+#[test]
+fn a_listener_of_another_service_gets_no_advice_about_wills() {
+    for (port, server_port, lines) in
+        [(5672, 5672, 0), (6379, 6380, 0), (9092, 8883, 1), (4711, 4711, 1)]
+    {
+        let source =
+            format!("{MQTT}listen other\n bind *:{port}\n server a 10.0.0.11:{server_port}\n");
+        assert_eq!(Written::of(&source, TIER).lines("Listener other ").len(), lines, "{source}");
+    }
+}
+
 /// Applies a diff without line numbers, which may skip lines of the text.
 fn patched(text: &str, diff: &str) -> String {
     let mut lines: Vec<_> = text.lines().collect();

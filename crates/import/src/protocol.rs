@@ -27,6 +27,9 @@ const WEBSOCKET_PORTS: [u16; 5] = [8083, 8084, 9001, 15_675, 8000];
 
 const DASHBOARD_PORTS: [u16; 3] = [18_083, 18_084, 15_672];
 
+/// Ports of services that often stand beside MQTT: `MySQL`, `PostgreSQL`, AMQP, Redis, Kafka, STOMP.
+const OTHER_SERVICE_PORTS: [u16; 7] = [3306, 5432, 5671, 5672, 6379, 9092, 61_613];
+
 /// The comment for a source that matches only the prefix of a path.
 pub(crate) fn path_prefix_note(path: &str) -> String {
     let path = path.trim_end_matches('/');
@@ -41,6 +44,13 @@ pub(crate) fn has_websocket_port(pool: &DraftPool) -> bool {
 
 pub(crate) fn has_dashboard_port(pool: &DraftPool) -> bool {
     pool.ports().iter().any(|port| DASHBOARD_PORTS.contains(port))
+}
+
+/// Whether the port of a listener or of its pool is that of another service, and none is one of MQTT.
+pub(crate) fn is_other_service(listener: &DraftListener, pool: &DraftPool) -> bool {
+    let ports: Vec<_> = pool.ports().into_iter().chain(port_of(&listener.bind)).collect();
+    ports.iter().any(|port| OTHER_SERVICE_PORTS.contains(port))
+        && !ports.iter().any(|port| MQTT_PORTS.contains(port) || WEBSOCKET_PORTS.contains(port))
 }
 
 /// Whether the name of a section or an upstream suggests MQTT or a WebSocket.

@@ -4,7 +4,7 @@
 //! source does not show, and a wrong one lets strangers in.
 
 use crate::model::{DraftConfig, DraftListener};
-use crate::protocol::has_dashboard_port;
+use crate::protocol::{has_dashboard_port, is_other_service};
 
 const COST: &str = "clients are forwarded without reading, as before, so tidegate cannot hold their wills, count their persistent sessions or find them by client id. A change can bypass the brokers' logins and lose the identities in certificates, so follow docs/haproxy.md#ports-that-are-forwarded-unread";
 
@@ -20,5 +20,8 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
 pub(crate) fn has_cost(listener: &DraftListener, config: &DraftConfig<'_>) -> bool {
     listener.protocol.is_unread()
         && !listener.is_dashboard
-        && !config.pools_of(listener).into_iter().all(has_dashboard_port)
+        && !config
+            .pools_of(listener)
+            .into_iter()
+            .all(|pool| has_dashboard_port(pool) || is_other_service(listener, pool))
 }
