@@ -96,7 +96,13 @@ pub(super) fn accepted(
     problems.extend(left_out_ports(&imported));
     problems.extend(checked.err().map(|errors| errors.to_string()));
     print_line(imported.text.trim_end())?;
-    problems.push("nothing was written, and the import is printed instead; correct these points in a copy of the source, or run the command where its files are, with sudo if only root can read one (docs/haproxy.md#read-the-result)".to_owned());
+    // If each port is left out for a reason of its own, no certificate or list is the cause.
+    let files = if tables.listeners().is_empty() && !imported.left_out.is_empty() {
+        ""
+    } else {
+        ", or run the command where its files are, with sudo if only root can read one"
+    };
+    problems.push(format!("nothing was written, and the import is printed instead; correct these points in a copy of the source{files} (docs/haproxy.md#read-the-result)"));
     Err(CliError::Refused(problems))
 }
 

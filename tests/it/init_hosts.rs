@@ -84,6 +84,7 @@ fn a_port_for_mqtt_that_inherits_mode_http_is_told_so() {
         let (code, _, errors) = init(&folder, "tier", &format!("--from source {TIER}"));
         assert_eq!(code, Some(64));
         assert!(errors.contains("inherits mode http from defaults"), "{errors}");
+        assert!(sections == apart || !errors.contains("sudo"), "{errors}");
     }
 }
 
