@@ -33,6 +33,7 @@ pub(super) struct DeviceWill {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent traits")]
 pub(super) struct Device {
     /// Unique within its tenant.
     pub(super) id: u32,

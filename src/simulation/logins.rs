@@ -150,6 +150,12 @@ impl Login {
         let resets = Arc::<AtomicBool>::default();
         let sees_reset = Arc::clone(&resets);
         outside.spawn(async move {
+            let port = brokers.lock().mqtt_port(link.broker);
+            match port {
+                PortState::Wrong => return drop(reply.send(Answer::Refused(Refusal::CloseUnread))),
+                PortState::Slow(delay) => sleep_ms(delay).await,
+                _ => {}
+            }
             drop(reply.send(check(&brokers, &thread, link, ended, &sees_reset).await));
         });
         Self { end, answer, resets }
@@ -195,12 +201,6 @@ async fn check(
         let conduct = desk.conduct.during.contains(&now_ms()).then(|| desk.conduct.clone());
         (conduct.unwrap_or_default(), Arc::clone(&desk.turn), latency)
     };
-    let port = brokers.lock().mqtt_port(link.broker);
-    match port {
-        PortState::Wrong => return Answer::Refused(Refusal::CloseUnread),
-        PortState::Slow(delay) => sleep_ms(delay).await,
-        _ => {}
-    }
     if conduct.hangs {
         wait_in_backlog(brokers, link.broker, conduct.during.end).await;
         let is_dropped = ended.has_changed().is_err();
