@@ -21,7 +21,6 @@ PATIENCE_S = 90
 # The official images, and the stand-ins that images.sh builds for them.
 STAND_INS = {
     "eclipse-mosquitto:2": "tidegate-test-mosquitto",
-    "emqx/emqx:5.8.9": "tidegate-test-emqx",
     "rust:1-bookworm": "tidegate-test-rust",
 }
 

@@ -38,13 +38,14 @@ DEPLOY = f"COMPOSE_COMPATIBILITY=true COMPOSE_PROJECT_NAME={PROJECT} $COMPOSE -f
 
 @pytest.fixture(scope="class", autouse=True)
 def images() -> Iterator[None]:
-    with official_images("eclipse-mosquitto:2", "emqx/emqx:5.8.9"):
+    with official_images("eclipse-mosquitto:2"):
         yield
 
 
 @pytest.fixture
 def checkout(tmp_path, monkeypatch):
-    for name in ("prometheus", "grafana", "tidegate"):
+    # A real EMQX would send telemetry from these networks. `testbed.sh emqx` runs the files with one.
+    for name in ("emqx", "prometheus", "grafana", "tidegate"):
         monkeypatch.setenv(f"{name.upper()}_IMAGE", f"tidegate-test-{name}")
     return Checkout(tmp_path)
 
