@@ -12,9 +12,9 @@
 {{- else -}}
 {{- $tables := include "tidegate.generated" . | fromYaml -}}
 {{- include "tidegate.merge" (list $tables (default dict .Values.settings)) -}}
-{{- /* Only for EMQX 5 and later: a broker with a name may be another one, and port 8081 is that of EMQX 4. */ -}}
+{{- /* Only for EMQX 5 and later. Another port than theirs may belong to a server that has only the default path. */ -}}
 {{- $health := dig "pools" "emqx" "health" dict $tables -}}
-{{- if and (eq (toString $health.probe) "http") (empty (pick $health "path" "fallback_path")) (empty .Values.brokers.name) (ne (int $health.port) 8081) -}}
+{{- if and (eq (toString $health.probe) "http") (empty (pick $health "port" "path" "fallback_path")) -}}
 {{- $_ := set $health "fallback_path" "/api/v5/status" -}}
 {{- end -}}
 # Made by the chart. config/tidegate.toml of the sources explains every key.
