@@ -81,7 +81,7 @@ class InitTier:
 
 
 class HAProxies:
-    """They count their own connections, and ask each node for `/status` with HAProxy's default timing."""
+    """They count their own connections, and ask each node for its status with HAProxy's default timing."""
 
     hosts = (f"{NETWORK}.11", f"{NETWORK}.12", f"{NETWORK}.13")
 
@@ -118,7 +118,7 @@ class HAProxies:
 
     async def _start(self, host: str) -> None:
         process = ["global", "nbthread 1", "maxconn 1000", f"stats socket $folder/{host}.sock level admin"]
-        proxy = ["listen mqtt", f"bind {host}:{PLAIN_PORT}", "balance leastconn", "option redispatch", "option httpchk GET /status"]
+        proxy = ["listen mqtt", f"bind {host}:{PLAIN_PORT}", "balance leastconn", "option redispatch", "option httpchk GET /api/v5/status"]
         config = self._bed.write(f"haproxy-{host}.cfg", "\n".join([*process, HAPROXY_DEFAULTS, *proxy, *self._servers, ""]))
         self._processes[host] = self._bed.start(f"haproxy-{host}", "haproxy", "-db", "-f", str(config))
         await eventually(lambda: listens(host, PLAIN_PORT))

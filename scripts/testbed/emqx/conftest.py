@@ -22,7 +22,8 @@ DEVICES = 60
 @pytest.fixture(scope="session")
 def shared_cluster() -> Iterator[Cluster]:
     # Lets pytest remove the containers, as after Ctrl-C.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
     cluster = Cluster(f"tidegate-emqx-{os.getpid()}")
     try:
         asyncio.run(cluster.create())

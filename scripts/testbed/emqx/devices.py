@@ -30,6 +30,7 @@ from .nodes import APPLICATION_PORT, PASSWORD, START_TIMEOUT_S, USER
 KEEP_ALIVE_S = 10
 PAUSE_S = (0.2, 0.6)
 SESSION_EXPIRY_S = 3600
+MESSAGES_PER_S = 4
 # The codes of a CONNACK for "bad user name or password" and "not authorized", in MQTT 3.1.1 and 5.0.
 DENIALS = (4, 5, 0x86, 0x87)
 
@@ -42,17 +43,17 @@ class Counts:
     messages: int
     missed: int
     devices_that_missed: int
+    # By one device.
+    most_missed: int
     wills: int
     lost_sessions: int
     reconnects: int
 
     def __str__(self) -> str:
         harm = f"{self.reconnects} reconnects, {self.wills} wills, {self.lost_sessions} sessions lost"
-        return f"{harm}, {self.missed} of {self.messages} messages missed by {self.devices_that_missed} devices"
-
-    @property
-    def is_harmless(self) -> bool:
-        return self.messages > 0 and self.missed == self.wills == self.lost_sessions == 0
+        return (
+            f"{harm}, {self.missed} of {self.messages} messages missed by {self.devices_that_missed} devices, up to {self.most_missed} each"
+        )
 
 
 class _Gmqtt(gmqtt.Client):
@@ -64,6 +65,7 @@ class Device:
     def __init__(self, fleet: str, number: int, targets: Sequence[Target], password: str) -> None:
         self.id = f"{fleet}-{number}"
         self.received: set[int] = set()
+        self.uses_tls = False
         self.connects = 0
         self.denials = 0
         self.lost_sessions = 0
@@ -78,6 +80,7 @@ class Device:
 
     async def run(self) -> None:
         for target in self._targets:
+            self.uses_tls = target.tls is not None
             with contextlib.suppress(OSError):
                 await (self._serve_gmqtt(target) if self._uses_gmqtt else self._serve_paho(target))
             await asyncio.sleep(random.uniform(*PAUSE_S))
@@ -153,7 +156,7 @@ class Device:
 class Fleet:
     """The application connects to the node at `node_host`. It counts no will and sends no message while that node is down."""
 
-    def __init__(self, targets: Sequence[Target], node_host: str, messages_per_s: int = 4) -> None:
+    def __init__(self, targets: Sequence[Target], node_host: str, messages_per_s: int = MESSAGES_PER_S) -> None:
         # Sessions outlive a scenario.
         self.name = uuid.uuid4().hex[:12]
         self.devices: list[Device] = []
@@ -210,6 +213,7 @@ class Fleet:
             messages=due,
             missed=sum(missed),
             devices_that_missed=sum(map(bool, missed)),
+            most_missed=max(missed),
             wills=self._wills,
             lost_sessions=sum(device.lost_sessions for device in devices),
             reconnects=sum(device.connects - 1 for device in devices),
@@ -222,8 +226,7 @@ class Fleet:
                 async with asyncio.timeout(KEEP_ALIVE_S):
                     connection = await Connection.open(await Target(node_host, APPLICATION_PORT).open(), fields)
                 with contextlib.closing(connection):
-                    connection.subscribe(f"wills/{self.name}/#", qos=1)
-                    self._application = connection
+                    connection.subscribe(f"wills/{self.name}/#", 1, lambda: setattr(self, "_application", connection))
                     async for _ in connection.messages():
                         self._wills += 1
             self._application = None

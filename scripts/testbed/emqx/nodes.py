@@ -7,7 +7,7 @@ import json
 import os
 import re
 import urllib.request
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any
 
 from ..acceptance.bed import eventually
@@ -111,7 +111,7 @@ class Cluster:
         for node in self.nodes:
             await node.until_started()
         await self._join()
-        await self._create_api_key()
+        self.api_key = await self.create_api_key("testbed")
         await self.until_formed()
         self.version = tuple(map(int, re.findall(r"\d+", (await self.api("nodes"))[0]["version"])[:3]))
         await self.set_password(USER, PASSWORD)
@@ -140,6 +140,18 @@ class Cluster:
         else:
             await self.api(users, "POST", {"user_id": user, "password": password})
 
+    async def create_api_key(self, name: str, role: str | None = None, scopes: Sequence[str] = ()) -> str:
+        """Returns KEY:SECRET. Without a role, the key may do everything. A version without scopes gets none."""
+        login = {"username": "admin", "password": ADMIN_PASSWORD}
+        session = await eventually(lambda: asyncio.to_thread(_request, self.nodes[0], "POST", "login", login, ""))
+        fields: dict[str, object] = {"name": name, "enable": True, "desc": "", "expired_at": "2099-01-01T00:00:00Z"}
+        if role:
+            fields["role"] = role
+        if scopes and (await http_get(self.nodes[0].host, API_PORT, "/api/v5/api_key_scopes"))[0] != 404:
+            fields["scopes"] = scopes
+        key = await asyncio.to_thread(_request, self.nodes[0], "POST", "api_key", fields, f"Bearer {session['token']}")
+        return f"{key['api_key']}:{key['api_secret']}"
+
     async def clients(self, prefix: str = "", node: Node | None = None) -> list[dict[str, Any]]:
         """Returns the API's view of the connected clients whose ids begin like this."""
         found = await self.api("clients?limit=1000&conn_state=connected", node=node)
@@ -160,20 +172,14 @@ class Cluster:
     async def _join(self) -> None:
         first, *others = self.nodes
         for node in others:
-            answer = await node.ctl("cluster", "join", first.name)
+            # From 6.3 on, a node that is still starting refuses to join.
+            answer = await eventually(lambda: node.ctl("cluster", "join", first.name), lambda text: "fully booted" not in text)
             if "license" in answer.lower():
                 await run("docker", "rm", "--force", "--volumes", *(each.container for each in others))
                 self.nodes = [first]
                 return
             if "successfully" not in answer:
                 raise SetupError(f"{node.name} has not joined {first.name}: {answer}")
-
-    async def _create_api_key(self) -> None:
-        login = {"username": "admin", "password": ADMIN_PASSWORD}
-        session = await eventually(lambda: asyncio.to_thread(_request, self.nodes[0], "POST", "login", login, ""))
-        fields = {"name": "testbed", "enable": True, "desc": "", "expired_at": "2099-01-01T00:00:00Z"}
-        key = await asyncio.to_thread(_request, self.nodes[0], "POST", "api_key", fields, f"Bearer {session['token']}")
-        self.api_key = f"{key['api_key']}:{key['api_secret']}"
 
 
 def _request(node: Node, method: str, path: str, body: object, authorization: str) -> Any:

@@ -8,7 +8,12 @@ from typing import TypeVar
 
 from ..outcomes import DEVIATIONS
 from .balancers import HAProxies, InitTier
-from .devices import Counts, Fleet
+from .devices import MESSAGES_PER_S, PAUSE_S, Counts, Fleet
+
+# Chance decides when a balancer's next check, which comes every 2 s, and a device's next attempt are due.
+PHASE_S = 2 + PAUSE_S[1]
+# EMQX can lose a message that is published just as a session moves. On a busy host, it lost 7 in 891 moves behind HAProxy.
+MOVES_PER_LOSS = 100
 
 Result = TypeVar("Result")
 
@@ -30,19 +35,21 @@ def report(ours: object, theirs: object) -> None:
 
 
 def assert_no_worse(ours: Counts, theirs: Counts) -> None:
-    """Missed messages come in a run for each device, so they are no independent events. The devices that missed some are."""
+    """Judges a fault. A device misses its messages in a row, so this compares how many devices miss some, and the longest row."""
     for what in ("reconnects", "wills", "lost_sessions", "devices_that_missed"):
         assert_no_more(what, getattr(ours, what), getattr(theirs, what))
+    assert ours.most_missed <= theirs.most_missed + PHASE_S * MESSAGES_PER_S
 
 
 def assert_unharmed(ours: Counts, theirs: Counts | None = None) -> None:
-    """Judges planned closes, which may cost no will and no session.
-
-    EMQX can lose a message that is published just as a session moves between nodes.
-    Without a fleet behind HAProxy, missed messages are compared with none.
-    """
+    """Judges planned closes, which may cost no will and no session."""
     assert ours.wills == ours.lost_sessions == 0 < ours.messages, str(ours)
-    assert_no_more("missed messages", ours.missed, theirs.missed if theirs else 0)
+    if theirs:
+        # This also shows that the application sees wills.
+        assert theirs.wills > 0
+        assert_no_more("missed messages", ours.missed, theirs.missed)
+    else:
+        assert ours.missed <= math.ceil(ours.reconnects / MOVES_PER_LOSS)
 
 
 def assert_no_more(what: str, ours: int, theirs: int) -> None:

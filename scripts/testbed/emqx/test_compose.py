@@ -44,7 +44,7 @@ PROJECTS = {
 
 
 @pytest.fixture(params=PROJECTS)
-def project(request, cluster, tmp_path):
+def project(request, cluster, bed, tmp_path):
     project, checkout = PROJECTS[request.param], Checkout(tmp_path)
     services = {name: {"environment": OBSERVED} for name in project.nodes}
     services |= {name: {"image": IMAGE} for name in project.instances + project.helpers}
@@ -56,6 +56,7 @@ def project(request, cluster, tmp_path):
         checkout.run(f"{compose} up -d")
         yield project
     finally:
+        checkout.run(f"{compose} logs --no-color >{bed.folder}/compose.log || true")
         checkout.run(f"{compose} down --volumes --timeout 0 && docker rmi {IMAGE}")
 
 

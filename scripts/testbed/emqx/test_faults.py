@@ -9,16 +9,14 @@ import pytest
 from ..acceptance.bed import eventually
 from ..emqx_node import API_PORT
 from ..stream import Transport
-from .devices import KEEP_ALIVE_S, PAUSE_S
+from .devices import KEEP_ALIVE_S
 from .nodes import START_TIMEOUT_S, control
-from .sides import assert_no_worse, report
+from .sides import PHASE_S, assert_no_worse, report
 
 NEWCOMERS = 30
 # Long enough for a device to give up its first CONNECT.
 FREEZE_S = KEEP_ALIVE_S + 5
 NETWORK_FAULT_S = 5
-# HAProxy's default, and tidegate's.
-CHECK_INTERVAL_S = 2
 
 
 async def compare(sides):
@@ -28,17 +26,25 @@ async def compare(sides):
     return ours
 
 
+async def devices_beside(node, cluster, fleet):
+    elsewhere = {client["clientid"] for client in await cluster.clients(fleet.name) if client["node"] != node.name}
+    return [device for device in fleet.devices if device.id in elsewhere]
+
+
+async def assert_unaffected(fleet, devices):
+    counts = await fleet.counts(devices)
+    assert counts.reconnects == counts.missed == 0 < counts.messages
+
+
 @pytest.mark.cluster
 async def test_killed_node(sides, cluster):
     victim = cluster.nodes[-1]
-    elsewhere = {client["clientid"] for client in await cluster.clients(sides.ours.name) if client["node"] != victim.name}
-    spared = [device for device in sides.ours.devices if device.id in elsewhere]
+    spared = await devices_beside(victim, cluster, sides.ours)
     await control("kill", [victim])
     await sides.tier.until_state(victim, "down")
     counts = await compare(sides)
     assert counts.lost_sessions == len(sides.ours.devices) - len(spared) > 0 == counts.wills
-    counts = await sides.ours.counts(spared)
-    assert counts.reconnects == counts.missed == 0 < counts.messages
+    await assert_unaffected(sides.ours, spared)
 
 
 @pytest.mark.cluster
@@ -62,6 +68,7 @@ async def test_split_that_heals(sides, cluster):
     """With the routing probe of guide 5. EMQX heals the split by restarting the applications of the node that was cut off."""
     *others, cut_off = cluster.nodes
     await sides.tier.turn_on_routing_probe(cluster)
+    spared = await devices_beside(cut_off, cluster, sides.ours)
     async with contextlib.AsyncExitStack() as split:
         for node, peers in [(cut_off, others), *((other, [cut_off]) for other in others)]:
             rules = [f"ip saddr {peer.host} tcp flags & rst == 0 reject with tcp reset" for peer in peers]
@@ -77,6 +84,7 @@ async def test_split_that_heals(sides, cluster):
     await cluster.until_formed()
     await sides.tier.until_state(cut_off, "up", START_TIMEOUT_S)
     await compare(sides)
+    await assert_unaffected(sides.ours, spared + newcomers[0])
 
 
 async def test_network_fault_between_the_tier_and_all_nodes(sides, cluster):
@@ -93,8 +101,6 @@ async def test_network_fault_between_the_tier_and_all_nodes(sides, cluster):
     newcomers = await sides.both(lambda fleet: fleet.join(NEWCOMERS))
     ours, theirs = (max(device.accepted_at for device in side) - ended_at for side in newcomers)
     print(f"{NEWCOMERS} new devices are in after {ours:.1f} s, behind HAProxy after {theirs:.1f} s;", end=" ")
-    await compare(sides)
-    counts = await sides.ours.counts(connected)
-    assert counts.is_harmless and counts.reconnects == 0
-    # Chance decides when the next check and the next attempt are due.
-    assert ours <= theirs + CHECK_INTERVAL_S + PAUSE_S[1]
+    assert (await compare(sides)).wills == 0
+    await assert_unaffected(sides.ours, connected)
+    assert ours <= theirs + PHASE_S

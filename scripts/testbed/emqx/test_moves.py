@@ -104,6 +104,7 @@ async def test_graceful_shutdown(sides):
 
 async def test_upgrade(sides):
     """An old process would take 15 minutes to close its connections with TLS. SIGTERM shortens that."""
+    plain = [device for device in sides.ours.devices if not device.uses_tls]
     old = [instance.process for instance in sides.tier.instances]
     await sides.tier.start()
     await sides.ours.until_served()
@@ -112,3 +113,4 @@ async def test_upgrade(sides):
     await asyncio.gather(*map(until_ended, old), sides.haproxies.restart(sides.haproxies.hosts[0]))
     await sides.tier.until_ready()
     await assert_moved_without_harm(sides, at_least=DEVICES // 2)
+    assert plain and (await sides.ours.counts(plain)).reconnects == 0

@@ -23,7 +23,7 @@ QUIET_S = 10
 
 
 class Reader:
-    """Follows one section of the guide in each method, and checks that it has its effect."""
+    """Follows one section of the guide in each method."""
 
     def __init__(self, cluster, tier, fleet):
         self.cluster, self.tier, self.fleet = cluster, tier, fleet
@@ -43,7 +43,8 @@ class Reader:
         assert max(device.accepted_at for device in storm) - began >= (STORM - per_s) / per_s
 
     async def watch_evacuations(self, heading):
-        (self.tier.folder / "emqx.token").write_text(self.cluster.api_key + "\n")
+        key = await self.cluster.create_api_key("tidegate", "viewer", ["monitoring", "cluster_operations"])
+        (self.tier.folder / "emqx.token").write_text(key + "\n")
         await self.tier.follow_guide(heading)
 
     async def announce_addresses(self, heading):
@@ -64,7 +65,10 @@ class Reader:
 
 
 async def test_each_setting_of_the_guide(cluster, tier, new_fleet):
-    """The settings add up, so in the end they are all on together."""
+    """The settings add up, so in the end they are all on together.
+
+    Those for an evacuation, for EMQX's limits and for a dead host are only loaded: they must be accepted, and raise no problem.
+    """
     fleet = new_fleet([Target(host, PLAIN_PORT) for host in tier.hosts], cluster.nodes[0].host, messages_per_s=2)
     await fleet.join(DEVICES)
     reader = Reader(cluster, tier, fleet)
@@ -109,4 +113,5 @@ async def test_proxy_protocol_with_the_name_of_a_certificate(bed, cluster, new_f
     names = [client["username"] for client in await cluster.clients(fleet.name)]
     counts = await fleet.counts()
     print(f"{names.count('meter-7')} of {DEVICES} devices have the name of their certificate, {counts}", end=" ")
-    assert names == ["meter-7"] * DEVICES and counts.is_harmless
+    assert names == ["meter-7"] * DEVICES
+    assert_unharmed(counts)

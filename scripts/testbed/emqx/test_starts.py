@@ -17,7 +17,7 @@ WRONG_PASSWORDS = 8
 
 
 @contextlib.asynccontextmanager
-async def with_wrong_passwords(sides, cluster):
+async def with_wrong_passwords(sides, cluster, may_equal_haproxy=True):
     wrong = {fleet: fleet.add(WRONG_PASSWORDS, "a-wrong-password") for fleet in (sides.ours, sides.theirs)}
 
     async def outcome(fleet):
@@ -35,11 +35,11 @@ async def with_wrong_passwords(sides, cluster):
     await sides.tier.until_ready()
     (ours, our_line), (theirs, their_line) = await sides.both(outcome)
     report(our_line, their_line)
-    assert ours <= theirs
+    assert ours == 0 or (may_equal_haproxy and ours <= theirs < WRONG_PASSWORDS)
 
 
 async def test_power_cut(sides, cluster):
-    async with with_wrong_passwords(sides, cluster):
+    async with with_wrong_passwords(sides, cluster, may_equal_haproxy=False):
         await control("kill", cluster.nodes)
         sides.tier.kill()
         sides.haproxies.kill()
