@@ -19,6 +19,8 @@ from ..process import SetupError, call, run
 NODES = 3
 # Three nodes start in 20 s on two idle cores.
 START_TIMEOUT_S = 180
+# A node that is killed just after a change forgets it. Erlang's disk log buffers for 2 s, and the API does not show when it has written.
+SAVED_AFTER_S = 5
 # The application has a listener of its own, which needs no login and is spared by the faults between tier and nodes.
 APPLICATION_PORT = 1885
 # Takes the user name from the certificate's name in the PROXY header.
@@ -115,6 +117,7 @@ class Cluster:
         await self.until_formed()
         self.version = tuple(map(int, re.findall(r"\d+", (await self.api("nodes"))[0]["version"])[:3]))
         await self.set_password(USER, PASSWORD)
+        await asyncio.sleep(SAVED_AFTER_S)
 
     async def remove(self) -> None:
         await call("docker", "rm", "--force", "--volumes", *(node.container for node in self.nodes))
