@@ -7,6 +7,17 @@
 # --build  only builds them
 # FILTER   a part of a test's name. The tiers of a million are a measurement, and only run if it has "million".
 #          TIDEGATE_SIM_SKIP leaves out the tests that have its value in their names.
+#
+# The usual SEEDS and FILTER for whole instances:
+#   2000 generated      tiers, fleets, orders and faults
+#   2000 no_conduct     faulty brokers and fleets, beside plain proxies
+#   2000 no_failover    pools with backups, affinity and a fallback; a refactoring must keep its digest
+#   2000 no_incident    EMQX's splits, joins and evacuations, with and without the routing probe
+#   500 no_fleet        automatic moves of fleets with expired passwords and changing ids
+#   1000 no_brake       ordered moves of fleets with sleepers and changing ids, towards brokers that deny them
+#   1000 no_start       starts of brokers whose MQTT port opens before their API, also with the instances; slow APIs
+#   1000 no_outage      ports that fail for a while, beside a model of HAProxy
+#   1 hundred_thousand  100 000 clients on 4 and on 20 instances; also million and starved_tier
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -22,6 +33,7 @@ case ${1-} in
     unset "${!TIDEGATE_SIM_@}"
     options=(--quiet)
     ;;
+--help | -h) exec sed -n '2,/^set /s/^# \?//p' scripts/sim.sh ;;
 0* | *[!0-9]*) sed -n '2,/^set /s/^# \?//p' scripts/sim.sh >&2 && exit 64 ;;
 *)
     export TIDEGATE_SIM_SEEDS=${1:-5000} TIDEGATE_SIM_FULL=1 TIDEGATE_SIM_FROM=${TIDEGATE_SIM_FROM:-$(date +%s)000}

@@ -8,7 +8,9 @@
 //! 3. No device gets back in because the list of its CA has vanished from the file.
 //! 4. A device of a trusted CA that nobody has revoked gets in.
 //!
-//! `PROPTEST_CASES=2000` plays more lives. `tests/it/lockout.rs` moves and removes real listeners.
+//! Revocation fails at such events rather than with ordinary lists. After a change of its rules,
+//! play more lives: `PROPTEST_CASES=2000 cargo test -p tidegate-tls ca_life`. `tests/it/lockout.rs`
+//! moves and removes real listeners.
 
 use super::*;
 use crate::testing::{Ca, CrlOptions, IN_2027, MemoryFolder, pair, params, with_client_ca};
