@@ -257,14 +257,15 @@ command_imports() {
 #   testbed.sh incidents record FOLDER [--minutes 21] [--only NAME]...
 #   testbed.sh incidents generate FOLDER/recorded.json...                writes deploy/prometheus/incidents.test.yml
 #
-# RELEASED is the binary of the last release, for upgrades and rollbacks [default: from scripts/package/build-released.sh].
+# RELEASED is the earlier release in upgrades and rollbacks. The default is 0.6.0: it lacks tidegate_old_process_connections, for which the
+# rules have a branch of their own.
 command_incidents() {
     case ${1-} in
     record)
         # libfaketime deadlocks with jemalloc.
         CARGO_FLAGS=--no-default-features find_programs
         need prometheus=prometheus dnsmasq=dnsmasq-base "$FAKETIME=libfaketime"
-        RELEASED=$(realpath --canonicalize-existing "${RELEASED:-$("$scripts_dir/package/build-released.sh")}")
+        RELEASED=$(realpath --canonicalize-existing "${RELEASED:-$("$scripts_dir/package/build-released.sh" 6771482e)}")
         export RELEASED
         TESTBED_NAMESPACE=yes exec unshare --map-root-user --net --mount \
             sh -c 'ip link set lo up && exec python3 -u -m testbed.incidents.record "$@"' sh "${@:2}"

@@ -1242,7 +1242,7 @@ tests:
     promql_expr_test:
       - expr: 'group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))'
         eval_time: 1245s
-  # A task: new processes take over from those of the last release, which keep the clients with TLS for 15 minutes.
+  # A task: new processes take over from those of 0.6.0, which keep the clients with TLS for 15 minutes.
   - interval: 15s
     input_series:
       - {series: 'tidegate_certificate_expiry_timestamp_seconds{certificate="CN=mqtt.example",instance="lb-1:9090",listener="mqtts"}', values: '_x1 7775999.8x81'}
@@ -1464,7 +1464,7 @@ tests:
         exp_samples: [{labels: '{alertname="TidegateClientsLost"}', value: 1}]
       - expr: 'group by (alertname) (max_over_time(ALERTS{alertname!="TidegateClientsLost",alertstate="firing"}[1h]))'
         eval_time: 1245s
-  # A task: processes of the last release take over again.
+  # A task: processes of 0.6.0 take over again.
   - interval: 15s
     input_series:
       - {series: 'tidegate_certificate_expiry_timestamp_seconds{certificate="CN=mqtt.example",instance="lb-1:9090",listener="mqtts"}', values: '_x1 7775999.8x81'}
@@ -1534,7 +1534,7 @@ tests:
     promql_expr_test:
       - expr: 'group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))'
         eval_time: 1245s
-  # Half of the devices leave after processes of the last release have taken over again.
+  # Half of the devices leave after processes of 0.6.0 have taken over again.
   - interval: 15s
     input_series:
       - {series: 'tidegate_certificate_expiry_timestamp_seconds{certificate="CN=mqtt.example",instance="lb-1:9090",listener="mqtts"}', values: '_x1 7775999.8x81'}
@@ -1607,7 +1607,7 @@ tests:
         exp_samples: [{labels: '{alertname="TidegateClientsLost"}', value: 1}]
       - expr: 'group by (alertname) (max_over_time(ALERTS{alertname!="TidegateClientsLost",alertstate="firing"}[1h]))'
         eval_time: 1245s
-  # A task: the upgrade of a single instance without [cluster], from the last release.
+  # A task: the upgrade of a single instance without [cluster], from 0.6.0.
   - interval: 15s
     input_series:
       - {series: 'tidegate_certificate_expiry_timestamp_seconds{certificate="CN=mqtt.example",instance="lb-1:9090",listener="mqtts"}', values: '7775999.1x42'}
@@ -1658,7 +1658,7 @@ tests:
         exp_samples: [{labels: '{alertname="TidegateClientsLost"}', value: 1}]
       - expr: 'group by (alertname) (max_over_time(ALERTS{alertname!="TidegateClientsLost",alertstate="firing"}[1h]))'
         eval_time: 645s
-  # A task: a process of the last release takes over a single instance without [cluster] again.
+  # A task: a process of 0.6.0 takes over a single instance without [cluster] again.
   - interval: 15s
     input_series:
       - {series: 'tidegate_certificate_expiry_timestamp_seconds{certificate="CN=mqtt.example",instance="lb-1:9090",listener="mqtts"}', values: '_x1 7775999.8x81'}

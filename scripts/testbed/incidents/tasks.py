@@ -79,7 +79,7 @@ class Level(Task):
 
 
 class Upgrade(Task):
-    """A task: new processes take over from those of the last release, which keep the clients with TLS for 15 minutes."""
+    """A task: new processes take over from those of 0.6.0, which keep the clients with TLS for 15 minutes."""
 
     def binaries(self) -> tuple[str, str]:
         """Returns the binary of the old processes, and that of the new ones."""
@@ -118,14 +118,14 @@ class Loss_In_Upgrade(Upgrade):
 
 
 class Rollback(Upgrade):
-    """A task: processes of the last release take over again."""
+    """A task: processes of 0.6.0 take over again."""
 
     def binaries(self) -> tuple[str, str]:
         return binary(), released()
 
 
 class Loss_In_Rollback(Rollback):
-    """Half of the devices leave after processes of the last release have taken over again."""
+    """Half of the devices leave after processes of 0.6.0 have taken over again."""
 
     alert = "TidegateClientsLost", 480
 
@@ -135,7 +135,7 @@ class Loss_In_Rollback(Rollback):
 
 
 class Lone_Upgrade(Upgrade):
-    """A task: the upgrade of a single instance without [cluster], from the last release."""
+    """A task: the upgrade of a single instance without [cluster], from 0.6.0."""
 
     size = 1
 
@@ -154,7 +154,7 @@ class Loss_In_Lone_Upgrade(Lone_Upgrade):
 
 
 class Lone_Rollback(Lone_Upgrade):
-    """A task: a process of the last release takes over a single instance without [cluster] again."""
+    """A task: a process of 0.6.0 takes over a single instance without [cluster] again."""
 
     # 0.6.0 has no metric with the clients of the old process there.
     counts_devices = False
