@@ -41,6 +41,23 @@ tests:
               page: "#instances"
               manual: docs/troubleshooting.md#failure-behaviour
 
+  # Tier x is down from minute 2 on. Tier y follows at minute 6, is back at minute 10, and leaves discovery at minute 14, as x does.
+  - interval: 15s
+    input_series:
+      - {series: 'up{job="tidegate",namespace="x",instance="a:9090"}', values: '1x8 0x47 stale'}
+      - {series: 'up{job="tidegate",namespace="y",instance="b:9090"}', values: '1x24 0x15 1x15 stale'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, namespace) (ALERTS{alertstate="firing"})'
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="TidegateTierDown",namespace="x"}', value: 1}
+          - {labels: '{alertname="TidegateTierDown",namespace="y"}', value: 1}
+      # The alert of x does not end when y fails or returns. Once no tier is remembered, the one without a namespace follows without a gap.
+      - expr: 'max_over_time(absent(ALERTS{alertstate="firing",namespace="x"})[55m:15s])'
+        eval_time: 1h
+      - expr: 'max_over_time(absent(ALERTS{alertstate="firing"})[85m:15s])'
+        eval_time: 90m
+
   # A failed instance has left DNS, so it is no longer a target. The other tier is well, and one of its members has said goodbye.
   - interval: 15s
     input_series:

@@ -15,13 +15,13 @@ groups:
       # Clients cannot connect.
 
       # If targets come from DNS, a failed instance is no longer a target, so it has no `up` series with 0.
-      # The second part finds one tier among several. Only its past shows that it should be there, so a tier without targets counts for an hour.
+      # Only a tier's past shows that it should be there, so one without targets counts for an hour. If no other tier is left, the second part
+      # takes over. It begins earlier, so that the outage does not look resolved in between.
       - alert: TidegateTierDown
         expr: |
-          absent(up{job="tidegate"} == 1)
+          group by (namespace) (last_over_time(up{job="tidegate"}[1h])) unless on (namespace) up{job="tidegate"} == 1
           or
-          (group by (namespace) (last_over_time(up{job="tidegate"}[1h])) unless on (namespace) up{job="tidegate"} == 1)
-          and on () up{job="tidegate"} == 1
+          absent(group(last_over_time(up{job="tidegate"}[55m])))
         for: 1m
         labels: {severity: critical}
         annotations:
