@@ -92,6 +92,28 @@ def outages() -> Iterator[Json]:
     yield given({down: "1x8", of_other_tier: "1x8"}, [expect(table.replace("$tier", "x"), "1m", {down: 1})])
 
 
+def lost_instances() -> Json:
+    """One instance of each tier has crashed. That of x has left discovery, and that of y is still a target, so it may not count twice."""
+    values = {'up{job="tidegate",namespace="y",instance="dead"}': "0x8"}
+    for tier in "xy":
+        for instance in "ab":
+            target = f'job="tidegate",namespace="{tier}",instance="{instance}"'
+            values[f"up{{{target}}}"] = "1x8"
+            values[f'tidegate_cluster_members{{{target},state="lost"}}'] = "1x8"
+    return given(values, [tile("Instances that do not answer", "1m", 2)])
+
+
+def colours_of_brokers() -> Iterator[Json]:
+    """A broker that the top row counts as out of use is not blue in the timeline. Brokers that hang are mostly half-open."""
+    (panel,) = (panel for panel in DASHBOARD["panels"] if panel["title"] == "State of each broker")
+    mapping = panel["fieldConfig"]["defaults"]["mappings"][0]["options"]
+    (query,) = panel_queries(panel["title"])
+    for state in ("half_open", "ejected", "down"):
+        (value,) = (int(value) for value, shown in mapping.items() if shown["text"] == state and "blue" not in shown["color"])
+        series = {f'tidegate_endpoint_state{{pool="p",endpoint="b",state="{state}"}}': "1x8"}
+        yield given(series, [tile("Brokers out of use", "1m", 1), expect(query, "1m", {'{pool="p",endpoint="b"}': value})])
+
+
 def pools_without_a_broker() -> Json:
     """As for TidegateNoEndpoint: DNS has never had a broker for one pool, and the only broker of another one hangs."""
     values = {
@@ -176,7 +198,8 @@ def passes(tests: list[Json], rule_files: list[str]) -> bool:
 
 
 def main() -> int:
-    of_dashboard = passes([*counts_of_clients(), *outages(), pools_without_a_broker(), *instances_heard(), *marks(1), *marks(5)], [])
+    faults = [*outages(), lost_instances(), *colours_of_brokers(), pools_without_a_broker()]
+    of_dashboard = passes([*counts_of_clients(), *faults, *instances_heard(), *marks(1), *marks(5)], [])
     of_monitors = passes(list(with_the_operator()), [str(ROOT / "deploy/prometheus/rules.yml")])
     return 0 if of_dashboard and of_monitors else 1
 
