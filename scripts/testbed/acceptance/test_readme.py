@@ -123,9 +123,6 @@ class Reader:
         return "\n".join(lines)
 
     async def until(self, command: str, *patterns: str) -> None:
-        # The test has no terminal.
-        command = command.replace("tidegate top", "tidegate top --once")
-
         def matches(result: tuple[int, list[str]]) -> bool:
             return result[0] == 0 and all(re.search(pattern, "\n".join(result[1])) for pattern in patterns)
 
@@ -196,11 +193,11 @@ async def serve_tls_by_dns(bed: Bed, reader: Reader, names: str) -> None:
         return re.sub(r"\w+\.internal", "localhost", text) if names == "localhost" else text
 
     bed.write("tidegate.toml", reader.adapted(named(*blocks(DISCOVERY, "toml"))))
-    ((*start, client, top, stop),) = steps_of(DISCOVERY)
+    ((*start, client, pools, stop),) = steps_of(DISCOVERY)
     for command in start:
         await reader.type(named(command))
 
-    await reader.until(top, r"127\.0\.0\.1:1883 .* up ")
+    await reader.until(pools, r"127\.0\.0\.1:1883 .* up ")
     assert "received CONNACK (0)" in await reader.type(named(client))
     await reader.stop_all(stop)
 
