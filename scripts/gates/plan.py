@@ -22,7 +22,7 @@ REAL_TIME = [
     # Their cgroup comes before all other work, and so would stall a neighbour whenever pods start.
     _stage("kubernetes kubernetes-ipv6"),
     # These mostly wait, and those after them need the cores.
-    _stage("names", "incidents libraries older split", "everyday soak", "acme outages"),
+    _stage("names", "incidents libraries split", "everyday soak", "acme outages"),
     _stage("acceptance timed demo devices resumption lookups training compare closes separate fairness storm scale distance arm64"),
     _stage("containers compose emqx memory ports flood"),
 ]

@@ -3,9 +3,6 @@
 #
 # Each section is one row of the gate's table. It has one test, or uses `each`, so that a failure hides no other one.
 
-# The releases before the last one, which is the default of scripts/package/build-released.sh: 0.6.0, 0.5.0, 0.4.0, 0.3.0, 0.2.0 and 0.1.0.
-OLDER_RELEASES=(6771482e 4a544c39 147c3c2f 310f9c88 f0696839 252ed7ba)
-
 # The first of the gate's seeds. The search draws another.
 RECORDED_SEED=1798958076000
 
@@ -91,7 +88,7 @@ run_helpers() {
 # The tests on Kubernetes upgrade from the first chart, of c892cfc.
 run_releases() {
     last_release
-    each ./scripts/package/build-released.sh c892cfc "${OLDER_RELEASES[@]}"
+    ./scripts/package/build-released.sh c892cfc
 }
 
 # It fetches what the lanes in real time would unpack beside each other's tests. A command does that before it prints its help.
@@ -223,15 +220,6 @@ acceptance_with() {
     binaries
     last_release
     in_real_time acceptance "${options[@]}" -m "$1"
-}
-
-run_older() { each mixed_tier_with "${OLDER_RELEASES[@]}"; }
-
-mixed_tier_with() {
-    local older
-    older=$(./scripts/package/build-released.sh "$1")
-    requires "commit $1" test -n "$older" || return 0
-    RELEASED=$older isolated acceptance --quick -k mixed_tier
 }
 
 run_compare() { testbed compare 3 19 26 hang suspend "$(seeds 7)"; }

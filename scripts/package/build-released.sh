@@ -9,7 +9,7 @@ cd "$(dirname "$0")/../.."
 
 wants_source=
 if [ "${1-}" = --source ]; then wants_source=yes && shift; fi
-release=${1:-95d5ece3}
+release=${1:-a6834a0d}
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 binary=$target/released/tidegate-$release
 

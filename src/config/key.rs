@@ -192,12 +192,6 @@ impl<'k, T: 'k> ValueType<'k, T> {
         Self { form: self.form, read: Box::new(read), show: self.show }
     }
 
-    /// This type, with a function that may replace a value which was read.
-    pub(super) fn map(mut self, replace: impl Fn(&ConfigValue<'_>, T) -> T + 'k) -> Self {
-        let read = move |value: &ConfigValue<'_>| Some(replace(value, (self.read)(value)?));
-        Self { form: self.form, read: Box::new(read), show: self.show }
-    }
-
     /// Declares that the key can hold a secret, if only by mistake. No message quotes its value.
     pub(super) fn never_quoted(mut self) -> Self {
         let read = move |value: &ConfigValue<'_>| {

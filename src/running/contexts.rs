@@ -153,7 +153,7 @@ impl Builder<'_> {
                 by_zone: None,
                 registry: Arc::clone(&worker_slot.registry),
                 clock: worker_slot.clock.clone(),
-                handshakes_max: config.limits.handshakes(),
+                handshakes_max: config.limits.handshakes_max as usize,
                 abuse_tracker: Arc::clone(abuse_tracker),
                 access: config.log.access,
             };

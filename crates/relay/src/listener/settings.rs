@@ -156,8 +156,8 @@ pub struct LimitSettings {
     /// `max_connections`: 0 (default) is what the file descriptor limit allows: (nofile - 256) /
     /// 2.
     pub max_connections: u32,
-    /// `handshakes_max`: most TLS handshakes in a row before messages are forwarded, 1 to 100000,
-    /// default 1. See [`Self::handshakes`].
+    /// `handshakes_max`: most TLS handshakes in a row before messages are forwarded, 1 to 16,
+    /// default 1.
     pub handshakes_max: u32,
     /// `buffers_max`: bytes buffered for peers that do not read them, over all connections, 64 KiB
     /// to 64 GiB, default 256MiB.
@@ -178,17 +178,9 @@ pub enum MemoryMax {
 }
 
 impl LimitSettings {
-    /// The largest `handshakes_max` that is used. The setting once limited all concurrent
-    /// handshakes, and old files have 256. So many in a row would delay every message by a
-    /// second, without more handshakes per second.
+    /// The largest `handshakes_max`. More handshakes in a row would only delay messages, without
+    /// more handshakes per second.
     pub const HANDSHAKES_MAX: u32 = 16;
-
-    /// How many handshakes a worker processes in a row. The default replaces values above
-    /// [`Self::HANDSHAKES_MAX`].
-    pub fn handshakes(&self) -> usize {
-        let many = Some(self.handshakes_max).filter(|many| *many <= Self::HANDSHAKES_MAX);
-        many.unwrap_or_else(|| Self::default().handshakes_max) as usize
-    }
 }
 
 impl Default for LimitSettings {
@@ -198,19 +190,6 @@ impl Default for LimitSettings {
             handshakes_max: 1,
             buffers_max: 256 << 20,
             memory: MemoryMax::Percent(80),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_handshakes_max_above_the_limit_falls_back_to_the_default() {
-        for (written, works) in [(1, 1), (16, 16), (17, 1), (256, 1)] {
-            let limits = LimitSettings { handshakes_max: written, ..LimitSettings::default() };
-            assert_eq!(limits.handshakes(), works, "{written}");
         }
     }
 }

@@ -117,13 +117,10 @@ fn lose_third(tier: &mut Tier) {
     }
 }
 
-/// Makes the third member one of the release c892cfc, which has said this.
-fn released(tier: &mut Tier, texts: &[&str]) {
-    let problem = |text: &&str| Problem {
-        pool: text.starts_with("broker").then(|| "emqx".into()),
-        ..Problem::new(C::Other, Warn, (*text).into(), "")
-    };
-    tier[2] = released::facts_of("lb-3", texts.iter().map(problem).collect());
+/// Makes the third member one that sends only this problem, and no facts.
+fn stating(tier: &mut Tier, text: &str) {
+    let stated = vec![Problem::new(C::Other, Warn, text.into(), "")];
+    tier[2] = MemberFacts { name: "lb-3".into(), stated, ..MemberFacts::default() };
 }
 
 struct Incident {
@@ -227,22 +224,6 @@ const HARMLESS: &[Incident] = &[
     incident(
         "a client was disconnected twice",
         |tier| tier[0].clients.dropped.push(("a".into(), 2)),
-        &[],
-    ),
-    incident(
-        "an earlier release has an old process and reconnecting clients",
-        |tier| {
-            released(tier, &["client app-1 connects again and again, and hangs up itself"]);
-            let ending = Problem::new(
-                C::Other,
-                Warn,
-                "instance lb-3 is draining: it takes no new clients".into(),
-                "",
-            );
-            let other =
-                Problem::new(C::Other, Warn, "the configuration file of lb-3 differs".into(), "");
-            tier.push(released::facts_of("lb-3.old-d35b", vec![ending, other]));
-        },
         &[],
     ),
 ];
@@ -530,30 +511,10 @@ const COMBINED: &[Incident] = &[
         &[LOST, (C::StalledSubscriber, Warn, "subscriber a does not read")],
     ),
     incident(
-        "refused logins with an earlier release",
-        |tier| {
-            brokers(tier, &[0, 1, 2], |broker| refusing(broker, 50));
-            released(
-                tier,
-                &[
-                    "some clients are refused: the broker refused, often for a wrong password (connect_refused)",
-                    "127.9.0.1 is refused again and again: the broker refused",
-                ],
-            );
-        },
-        &[LOGINS],
-    ),
-    incident(
-        "a hung broker with an earlier release that has its own trouble",
+        "a hung broker, and a member that has its own trouble",
         |tier| {
             brokers(tier, &[0], hung);
-            released(
-                tier,
-                &[
-                    "broker 10.0.0.2:1883 refuses or loses clients",
-                    "runtime overrides and bans cannot be saved",
-                ],
-            );
+            stating(tier, "runtime overrides and bans cannot be saved");
         },
         &[HUNG, (C::Other, Warn, "runtime overrides")],
     ),

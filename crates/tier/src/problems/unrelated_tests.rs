@@ -41,10 +41,10 @@ pub(super) const UNRELATED: &[Incident] = &[
         ],
     ),
     incident(
-        "a hint, and an earlier release without brokers",
+        "a hint, and a member without brokers",
         |tier| {
             brokers(tier, &[0], |broker| out(broker, Vanished, ""));
-            released(tier, &["brokers are all down"]);
+            stating(tier, "brokers are all down");
             tier[2].stated[0].level = Error;
         },
         &[(C::Other, Error, "brokers are all down"), (C::BrokerVanished, Warn, "broker")],

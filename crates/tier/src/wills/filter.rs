@@ -1,8 +1,7 @@
 //! The keys of a member's holds as a Bloom filter, which it publishes to the other members.
 //!
 //! A member whose filter has a key is queried; the bits may turn out to be those of other clients.
-//! The filter grows with the number of keys, so that this stays rare. Earlier releases read
-//! [`crate::members::will_filter`] instead.
+//! The filter grows with the number of keys, so that this stays rare.
 
 use super::WillKey;
 use std::sync::Arc;
