@@ -212,12 +212,12 @@ impl Control {
         assembly: &Assembly,
         tasks: &Tasks,
     ) -> Result<(Joined, NameServer), StartError> {
-        let Assembly { config, pools, wills, .. } = assembly;
+        let Assembly { config, pools, goodbyes, .. } = assembly;
         assembly.start_pools();
         let taking = takeover::take_over(
             self.old_process.take(),
             pools,
-            wills,
+            &goodbyes.returns,
             &self.metrics,
             &self.history,
         );
@@ -267,7 +267,9 @@ impl Control {
         tasks.spawn(memory.watch(active.subscribe(), connection_limit, buffers));
         let listeners = Arc::clone(&self.listeners.active);
         let old = OldProcesses::register(&self.metrics, pools.clone(), listeners);
-        tasks.spawn(old.clone().watch(Arc::clone(&self.listeners.wills), self.phase.subscribe()));
+        tasks.spawn(
+            old.clone().watch(Arc::clone(&self.listeners.goodbyes.returns), self.phase.subscribe()),
+        );
         tasks.spawn(Arc::clone(&self.history).record(self.metrics.clone(), pools.clone(), old));
         if let Some((path, _)) = self.file.clone() {
             tasks.spawn(config_file::watch(
@@ -315,7 +317,7 @@ impl Control {
                 tasks: Tasks::until(self.stop.child_token()),
             },
             worker_slots: self.listeners.worker_slots.as_slice().into(),
-            wills: Arc::clone(&self.listeners.wills),
+            goodbyes: Arc::clone(&self.listeners.goodbyes),
             listeners: Arc::clone(&self.listeners.active),
             banned: Arc::clone(self.listeners.banned()),
             abuse_tracker: Arc::clone(self.listeners.abuse_tracker()),

@@ -1,6 +1,6 @@
 //! One instance: its threads (ARCHITECTURE.md, "Threads"), and what connects them.
 
-use super::assembly::will_host;
+use super::assembly::goodbye_host;
 use super::control::Control;
 use super::start::{Signals, StartError};
 use crate::admin;
@@ -23,9 +23,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use tidegate_brokers::pool::Pool;
+use tidegate_relay::goodbye::Goodbyes;
 use tidegate_relay::listener::{WorkerSlot, Workers};
 use tidegate_relay::relay::{ConnectionRegistry, WorkerClock};
-use tidegate_relay::wills::Wills;
 use tidegate_runtime::metrics::{LiveCollector, LostLogLines, Metrics};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -77,7 +77,7 @@ impl Instance {
         let stop_accepting = stop.child_token();
         let (workers, threads) =
             Workers::start(&worker_slots, &stop).map_err(|error| stopped(&stop, error))?;
-        let wills = start_wills(config, worker_slots, &limits, &stop)?;
+        let goodbyes = start_goodbyes(config, worker_slots, &limits, &stop)?;
         let control = Control {
             config: config.clone(),
             metrics: metrics.clone(),
@@ -93,7 +93,7 @@ impl Instance {
             prepared,
             listeners: ListenerSet::new(
                 workers,
-                wills,
+                goodbyes,
                 metrics,
                 Arc::clone(&limits.connection_limit),
                 stop_accepting,
@@ -184,12 +184,13 @@ fn stopped(stop: &CancellationToken, error: io::Error) -> StartError {
     StartError::Thread(error)
 }
 
-fn start_wills(
+fn start_goodbyes(
     config: &Config,
     workers: Vec<WorkerSlot>,
     limits: &ResourceLimits,
     stop: &CancellationToken,
-) -> Result<Arc<Wills>, StartError> {
-    let host = will_host(workers, Arc::clone(&limits.connection_limit));
-    Wills::start(config.goodbye.clone(), host, stop.clone()).map_err(|error| stopped(stop, error))
+) -> Result<Arc<Goodbyes>, StartError> {
+    let host = goodbye_host(workers, Arc::clone(&limits.connection_limit));
+    Goodbyes::start(config.goodbye.clone(), host, stop.clone())
+        .map_err(|error| stopped(stop, error))
 }

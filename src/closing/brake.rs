@@ -25,7 +25,7 @@ impl Closer {
         let is_open = !announced.contains_key(&place)
             && self.worker_slots[connection.worker].registry.can_close(&connection.chosen);
         if is_open {
-            brake.record_close(self.wills.expect_move(key.tag(), id, connected_at));
+            brake.record_close(self.goodbyes.returns.expect_move(key.tag(), id, connected_at));
             announced.insert(place, (key.cause, connection));
         }
         is_open
@@ -37,7 +37,7 @@ impl Closer {
         let client = connection.chosen.client_key();
         let is_closed = self.close(key.cause, connection);
         if let Some((id, connected_at)) = client.filter(|_| is_closed) {
-            self.wills.expect_move(key.tag(), id, connected_at);
+            self.goodbyes.returns.expect_move(key.tag(), id, connected_at);
         }
         is_closed
     }

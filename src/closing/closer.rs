@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_brokers::pool::Pool;
+use tidegate_relay::goodbye::Goodbyes;
 use tidegate_relay::listener::WorkerSlot;
-use tidegate_relay::wills::Wills;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::closing::admission::AdmissionRule;
@@ -55,7 +55,7 @@ pub(crate) struct Closer {
     pub(super) pools: PoolSet,
     pub(super) listeners: ActiveListeners,
     pub(super) active_config: ConfigReceiver,
-    pub(crate) wills: Arc<Wills>,
+    pub(crate) goodbyes: Arc<Goodbyes>,
     /// The tasks of the closer's own thread. On the control thread, a visit of a million
     /// connections would take longer than the pause between two heartbeats.
     pub(crate) tasks: Tasks,
@@ -83,7 +83,7 @@ impl Closer {
         pools: PoolSet,
         listeners: ActiveListeners,
         active_config: ConfigReceiver,
-        wills: Arc<Wills>,
+        goodbyes: Arc<Goodbyes>,
         tasks: Tasks,
     ) -> Self {
         let table = Mutex::new(JobTable::new(fastrand::u64(..)));
@@ -92,7 +92,7 @@ impl Closer {
             pools,
             listeners,
             active_config,
-            wills,
+            goodbyes,
             tasks,
             table,
             unread: Mutex::default(),
@@ -142,7 +142,7 @@ impl Closer {
     /// Passes the clients that have come back to their jobs. Call it before any job is submitted,
     /// because returns that arrived during a sleep belong to jobs that have ended.
     pub(super) fn record_returns(&self) {
-        for outcome in self.wills.take_moves() {
+        for outcome in self.goodbyes.returns.take_moves() {
             self.table.lock().record_return(outcome);
         }
     }
@@ -150,7 +150,7 @@ impl Closer {
     /// Closes what is due. Returns whether there are jobs.
     fn step(&self, announced: &mut AnnouncedCloses) -> bool {
         self.select_batches();
-        let hold_share = self.wills.hold_share();
+        let hold_share = self.goodbyes.holds.share();
         let mut table = self.table.lock();
         let has_jobs = table.iter().next().is_some();
         if has_jobs {

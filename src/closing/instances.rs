@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_relay::wills::Wills;
+use tidegate_relay::goodbye::Holds;
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::clock::now;
 use tidegate_tier::closing::admission::AdmissionRule;
@@ -37,7 +37,8 @@ impl Closer {
             return Err(InstanceObstacle::UnderWay);
         }
         let active = Arc::clone(&self.active_config.borrow());
-        let (loads, others) = loads(&self.pools, &self.wills, &active.config.instance.name)?;
+        let (loads, others) =
+            loads(&self.pools, &self.goodbyes.holds, &active.config.instance.name)?;
         let cache_time = active.config.name_server.as_ref().map(NameServerSettings::cache_time);
         Ok(InstancePlan { loads, others, cache_time: cache_time.unwrap_or_default() })
     }
@@ -53,11 +54,11 @@ impl Closer {
             let count = batches.lock().take_batch()?;
             Some(closer.choose_for_instances(count, started_at))
         };
-        let (pools, wills) = (self.pools.clone(), Arc::clone(&self.wills));
+        let (pools, holds) = (self.pools.clone(), Arc::clone(&self.goodbyes.holds));
         let name = self.active_config.borrow().config.instance.name.clone();
         let until = move |progress: &JobProgress| {
             let mut leveller = leveller.lock();
-            let (verdict, stop) = match loads(&pools, &wills, &name) {
+            let (verdict, stop) = match loads(&pools, &holds, &name) {
                 Ok((loads, _)) => (leveller.review(&loads, progress), leveller.stop()),
                 Err(obstacle) => (JobPhase::Ended.into(), Some(obstacle)),
             };
@@ -103,7 +104,7 @@ impl Closer {
 /// With a name server, only members that it can send clients to take part.
 fn loads(
     pools: &PoolSet,
-    wills: &Wills,
+    holds: &Holds,
     own_name: &str,
 ) -> Result<(InstanceLoads, Vec<Arc<str>>), InstanceObstacle> {
     let (view, answer) = (pools.jobs().view(), pools.name().answer());
@@ -126,7 +127,7 @@ fn loads(
     let (names, others) =
         members.filter_map(|member| Some((member.id, member.record?.connections))).unzip();
     Ok((
-        InstanceLoads { own: pools.load().connections(), held: wills.held() as u64, others },
+        InstanceLoads { own: pools.load().connections(), held: holds.held() as u64, others },
         names,
     ))
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use tidegate_api::closing::{ClosingMemberView, JobView, SessionsView};
-use tidegate_relay::wills::SessionsAway;
+use tidegate_relay::goodbye::SessionsAway;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families, LiveCollector, Metrics};
 use tidegate_tier::closing::empty::Returns;
@@ -82,7 +82,7 @@ impl Closer {
         self.record_returns();
         let pools = self.pools.now();
         let views = drained.iter().map(|endpoint| {
-            let SessionsAway { awaited, overdue } = self.wills.sessions_away(*endpoint);
+            let SessionsAway { awaited, overdue } = self.goodbyes.returns.sessions_away(*endpoint);
             let returns: Vec<_> = (pools.counted())
                 .map(|running| JobKey::of_pool(JobCause::Empty, running.pool.name()))
                 .filter_map(|key| self.table.lock().returns(&key.with_target(endpoint)).copied())

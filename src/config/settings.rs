@@ -34,7 +34,7 @@ pub struct Config {
     /// `[drain]`
     pub drain: DrainSettings,
     /// `[goodbye]`
-    pub goodbye: tidegate_relay::wills::Settings,
+    pub goodbye: tidegate_relay::goodbye::Settings,
     /// `[dns]`
     pub dns: discovery::DnsSettings,
     /// `[cluster]`; `None`: a standalone instance.

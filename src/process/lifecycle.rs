@@ -11,8 +11,8 @@ use crate::running::phase::InstancePhase;
 use crate::running::tier::Tier;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_relay::goodbye::{Goodbyes, is_just_lost};
 use tidegate_relay::relay::ConnectionRegistry;
-use tidegate_relay::wills::{Wills, is_just_lost};
 use tidegate_tier::closing::stop::Stop;
 use tidegate_tier::members::view::MemberState;
 use tokio::sync::watch;
@@ -23,7 +23,7 @@ pub(crate) struct Lifecycle {
     pub(crate) active_config: ConfigReceiver,
     pub(crate) tier: Tier,
     pub(crate) closer: Arc<Closer>,
-    pub(crate) wills: Arc<Wills>,
+    pub(crate) goodbyes: Arc<Goodbyes>,
     pub(crate) phase: watch::Sender<InstancePhase>,
     pub(crate) registries: Vec<Arc<ConnectionRegistry>>,
     pub(crate) stop_accepting: CancellationToken,
@@ -92,7 +92,7 @@ impl Lifecycle {
         let _job = (!over.is_zero()).then(|| self.closer.drain_after_upgrade(over));
         let mut stays_until = Instant::now();
         loop {
-            if self.wills.awaits_sessions() {
+            if self.goodbyes.returns.awaits_sessions() {
                 stays_until = Instant::now() + LAST_REPORT_TIME;
             } else if !self.is_needed(true) && Instant::now() >= stays_until {
                 return;
@@ -152,10 +152,12 @@ impl Lifecycle {
     fn is_needed(&self, others_serve: bool) -> bool {
         let may_be_back = || {
             others_serve
-                || self.wills.awaits_verdict()
+                || self.goodbyes.holds.awaits_verdict()
                 || self.tier.view().borrow().members.iter().any(is_just_lost)
         };
-        self.open() > 0 || self.wills.is_parting() || self.wills.held() > 0 && may_be_back()
+        self.open() > 0
+            || self.goodbyes.partings.is_any()
+            || self.goodbyes.holds.held() > 0 && may_be_back()
     }
 
     fn enter(&self, phase: InstancePhase) {

@@ -14,12 +14,12 @@ use arc_swap::ArcSwap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use tidegate_relay::goodbye::Goodbyes;
 use tidegate_relay::listener::{
     self, AccessList, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts,
     ListCollector, ListError, ListenerLimits, Settings, WorkerSlot, Workers,
 };
 use tidegate_relay::relay::{AbuseTracker, ListenerContext, MigratedConnection};
-use tidegate_relay::wills::Wills;
 use tidegate_runtime::metrics::{LiveCollector, Metrics};
 use tidegate_tls::{self as tls, CertificateError, Store};
 use tokio_util::sync::CancellationToken;
@@ -236,7 +236,7 @@ fn address(sockets: &[Arc<TcpListener>], settings: &Settings) -> SocketAddr {
 pub(crate) struct ListenerSet {
     pub(crate) workers: Workers,
     pub(crate) worker_slots: Vec<WorkerSlot>,
-    pub(crate) wills: Arc<Wills>,
+    pub(crate) goodbyes: Arc<Goodbyes>,
     pub(crate) metrics: Metrics,
     pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) stop_accepting: CancellationToken,
@@ -257,7 +257,7 @@ struct OpenListener {
 impl ListenerSet {
     pub(crate) fn new(
         workers: Workers,
-        wills: Arc<Wills>,
+        goodbyes: Arc<Goodbyes>,
         metrics: Metrics,
         connection_limit: Arc<ConnectionLimit>,
         stop_accepting: CancellationToken,
@@ -280,7 +280,7 @@ impl ListenerSet {
         Self {
             worker_slots: workers.slots.clone(),
             workers,
-            wills,
+            goodbyes,
             metrics,
             connection_limit,
             stop_accepting,
@@ -302,7 +302,7 @@ impl ListenerSet {
     ) {
         let violations = config.bans.as_ref().map(|bans| bans.violations.clone());
         self.abuse_tracker.configure(violations);
-        self.wills.configure(config.goodbye.clone());
+        self.goodbyes.configure(config.goodbye.clone());
         let before = self.active.load_full();
         // For all listeners first, because two of them may swap their files.
         for listener in &mut prepared.0 {
@@ -320,7 +320,7 @@ impl ListenerSet {
                 worker_slots: &self.worker_slots,
                 metrics: &self.metrics,
                 abuse_tracker: &self.abuse_tracker,
-                wills: &self.wills,
+                goodbyes: &self.goodbyes,
                 config,
                 pools: &pools,
             };

@@ -5,12 +5,12 @@
 use super::pool_set::Pools;
 use crate::config::Config;
 use std::sync::Arc;
+use tidegate_relay::goodbye::Goodbyes;
 use tidegate_relay::listener::{ListenerProtocol, Settings, WorkerSlot};
 use tidegate_relay::relay::{
     AbuseTracker, ConnectionOrigin, LEGACY_RULE, ListenerContext, MqttRules,
     Settings as RelaySettings, ZoneContexts,
 };
-use tidegate_relay::wills::Wills;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_tls::Store;
 
@@ -19,7 +19,7 @@ pub(crate) struct ContextDependencies<'a> {
     pub(crate) worker_slots: &'a [WorkerSlot],
     pub(crate) metrics: &'a Metrics,
     pub(crate) abuse_tracker: &'a Arc<AbuseTracker>,
-    pub(crate) wills: &'a Arc<Wills>,
+    pub(crate) goodbyes: &'a Arc<Goodbyes>,
     pub(crate) config: &'a Config,
     pub(crate) pools: &'a Pools,
 }
@@ -111,7 +111,7 @@ impl Builder<'_> {
     /// The contexts of one pool, with its fallbacks: the configuration was checked to have no loop
     /// of them.
     fn of_pool(&self, name: &str, route: PoolRoute<'_>) -> Vec<Arc<ListenerContext>> {
-        let ContextDependencies { worker_slots, metrics, abuse_tracker, wills, config, pools } =
+        let ContextDependencies { worker_slots, metrics, abuse_tracker, goodbyes, config, pools } =
             self.shared;
         let settings = self.settings;
         let running = pools.get(name).expect("the configuration was checked: every pool exists");
@@ -142,7 +142,7 @@ impl Builder<'_> {
                 rules: Vec::new(),
                 without_rules: None,
                 fallback: None,
-                wills: Arc::clone(wills),
+                goodbyes: Arc::clone(goodbyes),
                 outbound: outbound.clone(),
                 tallies: metrics.listeners.for_worker(&settings.name, &settings.pool, worker),
                 // Also for clients that go on to a fallback.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
-use tidegate_relay::wills::Wills;
+use tidegate_relay::goodbye::Returns;
 use tidegate_runtime::metrics::{
     Collector, DescriptorEncoder, Families, ListenerMetrics, LiveCollector, Metrics,
 };
@@ -70,14 +70,14 @@ impl OldProcesses {
 
     /// Reads the kernel's table for as long as an old process runs that is no member, and this
     /// process serves.
-    pub(crate) async fn watch(self, wills: Arc<Wills>, phase: PhaseReceiver) {
+    pub(crate) async fn watch(self, returns: Arc<Returns>, phase: PhaseReceiver) {
         if self.pools.jobs().view().is_some() {
             // The first record of the old process is on its way, and makes the read needless.
             sleep(READ_INTERVAL).await;
         }
         // The link leads only to the last old process. Older ones outlive it if it gets a signal.
         let has_others = || self.last_read.lock().of_others(self.own_connections()) > 0;
-        while (wills.has_predecessor() || has_others()) && phase.borrow().is_ready() {
+        while (returns.has_predecessor() || has_others()) && phase.borrow().is_ready() {
             let began = Instant::now();
             let read = match self.published() {
                 Some(_) => Ok(SocketCount::default()),

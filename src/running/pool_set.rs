@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tidegate_brokers::discovery::DiscoveryCollector;
 use tidegate_brokers::health::ProbeCollector;
 use tidegate_brokers::pool::{Pool, PoolCollector};
-use tidegate_relay::wills::{WillCollector, Wills};
+use tidegate_relay::goodbye::{Holds, WillCollector};
 use tidegate_runtime::metrics::{LiveCollector, Metrics};
 use tokio::sync::watch;
 
@@ -89,10 +89,10 @@ impl PoolSet {
     }
 
     /// Registers metrics that use the current list at each scrape.
-    pub(crate) fn register(&self, metrics: &Metrics, wills: Arc<Wills>) {
+    pub(crate) fn register(&self, metrics: &Metrics, holds: Arc<Holds>) {
         let set = self.clone();
         metrics.collector(Box::new(LiveCollector(move || {
-            WillCollector::new(&wills, set.load().counted().map(|running| running.pool.name()))
+            WillCollector::new(&holds, set.load().counted().map(|running| running.pool.name()))
         })));
         let set = self.clone();
         metrics.collector(Box::new(LiveCollector(move || {

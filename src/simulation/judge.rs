@@ -12,7 +12,7 @@ use super::world::{Fault, FaultKind, ProcessEntry, World};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tidegate_relay::wills::RELEASE_TIMEOUT;
+use tidegate_relay::goodbye::RELEASE_TIMEOUT;
 use tidegate_runtime::close_reason::CloseReason;
 
 /// How long members need to recover from a fault: they find each other within two seconds.

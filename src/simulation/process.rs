@@ -8,7 +8,7 @@ use super::world::{Setup, World};
 use super::{outages, subscribers};
 use crate::admin::members::serve_members;
 use crate::admin::{self, AdminApi};
-use crate::app::assembly::{Assembly, will_host};
+use crate::app::assembly::{Assembly, goodbye_host};
 use crate::config::{self, Config, Environment};
 use crate::process::lifecycle::Lifecycle;
 use crate::process::upgrade::migration::CountOverlap;
@@ -34,12 +34,12 @@ use tidegate_brokers::discovery::Resolver;
 use tidegate_brokers::health::VirtualProber;
 use tidegate_brokers::pool::Pool;
 use tidegate_gossip::Cluster;
+use tidegate_relay::goodbye::Goodbyes;
 use tidegate_relay::listener::{
     ConnectionLimit, ListenerLimits, Settings as ListenerSettings, WorkerSlot,
 };
 use tidegate_relay::relay::socketless::{SocketlessListener, SocketlessPool};
 use tidegate_relay::relay::{BufferBudget, ConnectionOrigin, ConnectionRegistry, WorkerClock};
-use tidegate_relay::wills::Wills;
 use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_runtime::orders::Orders;
@@ -209,9 +209,12 @@ impl Starting {
         let registry = ConnectionRegistry::new(Arc::new(BufferBudget::new(0, 1))).unwrap();
         let slot = WorkerSlot { registry: Arc::new(registry), clock: WorkerClock::default() };
         let connection_limit = ConnectionLimit::new(1 << 21);
-        let host = will_host(vec![slot.clone()], Arc::clone(&connection_limit));
-        let wills =
-            Wills::spawn(config.goodbye.clone(), host, &Tasks::default().on(threads.wills.clone()));
+        let host = goodbye_host(vec![slot.clone()], Arc::clone(&connection_limit));
+        let goodbyes = Goodbyes::spawn(
+            config.goodbye.clone(),
+            host,
+            &Tasks::default().on(threads.wills.clone()),
+        );
         let (brokers, outside) = (Arc::clone(&world.brokers), world.outside.clone());
         let dial = move |endpoint| subscribers::connect(&brokers, &outside, broker_at(endpoint));
         let active = watch::Sender::new(ActiveConfig::new(&config, None));
@@ -232,7 +235,7 @@ impl Starting {
             pools: PoolSet::default(),
             pool_deps,
             worker_slots: [slot].into(),
-            wills,
+            goodbyes,
             listeners: Arc::default(),
             banned: Arc::default(),
             abuse_tracker: Arc::default(),
@@ -263,7 +266,7 @@ impl Starting {
         let pools = pools_of_listener(&assembly.pools);
         let origin = Arc::clone(&pools[0].origin);
         let WorkerSlot { registry, clock } = assembly.worker_slots[0].clone();
-        let listener = SocketlessListener { registry, clock, origin, wills: assembly.wills };
+        let listener = SocketlessListener { registry, clock, origin, goodbyes: assembly.goodbyes };
         let worker = Worker::start(&world, number, threads.worker.clone(), listener, pools);
         let bound = Mutex::new(Some(cluster.addr()));
         Process { world, number, threads, worker, api, lifecycle, upgrader, cluster_tasks, bound }
@@ -425,8 +428,8 @@ impl Process {
     pub(super) async fn upgrade(self: &Arc<Self>, instance: usize, number: usize) -> Arc<Self> {
         let starting = Starting::new(&self.world, instance);
         let (own_end, new_end) = tokio::io::duplex(200 * 1024);
-        let has_keys = starting.link.wills.link_predecessor(new_end);
-        let link = self.lifecycle.wills.link_successor(own_end);
+        let has_keys = starting.link.returns.link_predecessor(new_end);
+        let link = self.lifecycle.goodbyes.returns.link_successor(own_end);
         self.upgrader.tasks.spawn(link.run());
         // The first probes.
         sleep_ms(10).await;

@@ -15,13 +15,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_brokers::pool::{LateAnswer, Pool, Slot};
+use tidegate_relay::goodbye::Partings;
 use tidegate_relay::relay::socketless::{
     SocketlessConnection, SocketlessListener, SocketlessPool, WILL_PROPAGATION,
 };
 use tidegate_relay::relay::{
     AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
 };
-use tidegate_relay::wills::Wills;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::balance::WAIT_MAX;
 use tidegate_tier::endpoint::EndpointId;
@@ -317,7 +317,7 @@ impl BrokerLink for SimulatedLink {
         self.login.iter().for_each(Login::reset_on_close);
     }
 
-    fn leave(&mut self, _: &Wills) {}
+    fn leave(&mut self, _: &Partings) {}
 
     fn late_answer(&mut self, has_client_ended: bool) -> LateAnswer {
         let mut login = self.login.take().expect("a CONNECT was sent");

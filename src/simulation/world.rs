@@ -475,7 +475,7 @@ impl World {
         let is_idle = |process: &Arc<Process>| {
             let closer = &process.lifecycle.closer;
             process.accepts()
-                && closer.wills.held() == 0
+                && closer.goodbyes.holds.held() == 0
                 && closer.jobs("").iter().all(|job| job.left == 0)
         };
         self.away.load(Relaxed) == 0 && self.running(None).iter().all(is_idle)

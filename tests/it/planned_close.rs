@@ -9,7 +9,7 @@ use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait;
 use std::net::SocketAddr;
-use tidegate_relay::wills::RELEASE_TIMEOUT;
+use tidegate_relay::goodbye::RELEASE_TIMEOUT;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 

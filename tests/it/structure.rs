@@ -28,13 +28,13 @@ const LAYERS: [&[&str]; 12] = [
     &["release"],
     &["listener"],
     &["relay"],
-    &["wills", "reactor"],
+    &["goodbye", "reactor"],
     &["pool", "discovery", "health"],
 ];
 
 /// Parts of a folder that import each other, because together they implement one type or one
 /// parser. No other cycle is allowed, and these may only shrink.
-const CYCLES: [(&str, &[&str]); 9] = [
+const CYCLES: [(&str, &[&str]); 8] = [
     ("cli::output", &["cell", "clients"]),
     ("closing", &["closer", "level", "removed_pool", "selection"]),
     ("config", &["context", "key", "parse", "resolve", "table", "value"]),
@@ -46,7 +46,6 @@ const CYCLES: [(&str, &[&str]); 9] = [
     ),
     ("relay::connect", &["attempt", "comeback", "search"]),
     ("relay::forward", &["direction", "gate"]),
-    ("wills", &["expiry", "handle", "held", "members", "sealed"]),
 ];
 
 /// `app` only builds. Whatever makes it longer has a place in a layer below.

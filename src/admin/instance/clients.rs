@@ -280,7 +280,9 @@ impl LiveClients {
             rival: None,
             split: None,
             ended: connection.ending().map(|ending| EndView {
-                will_in_s: connection.will_held_for(&self.closer.wills).map(|span| span.as_secs()),
+                will_in_s: connection
+                    .will_held_for(&self.closer.goodbyes.holds)
+                    .map(|span| span.as_secs()),
                 reason: ending.reason.label().into(),
                 error: text(ending.cause.as_deref()),
                 ago_s: Instant::now().into_std().saturating_duration_since(ending.at).as_secs(),

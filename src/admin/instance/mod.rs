@@ -166,7 +166,7 @@ impl AdminBackend for InstanceBackend {
             config_file_differs: self.file_differs.get(),
             short_of_memory: self.connection_limit.is_memory_short(),
             name_taken: self.view().is_some_and(|view| view.duplicate.is_some()),
-            old_process_unreachable: self.closer.wills.has_predecessor()
+            old_process_unreachable: self.closer.goodbyes.returns.has_predecessor()
                 && self.view().and_then(|view| view.connections_of_old_processes()).is_none(),
             closing: self.closer.jobs(&self.name),
             // The route knows the token of the request.

@@ -5,7 +5,7 @@ use super::parse::{MINUTE, s};
 use super::rules::patterns;
 use crate::config::key::{ValueForm, ValueType, boolean, duration_or_zero};
 use crate::config::table::ConfigTable;
-use tidegate_relay::wills::{HoldException, Settings};
+use tidegate_relay::goodbye::{HoldException, Settings};
 
 pub(super) fn goodbye(table: &ConfigTable<'_>) -> Settings {
     let default = Settings::default();

@@ -10,7 +10,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_relay::wills::Wills;
+use tidegate_relay::goodbye::Returns;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::log::recorder;
 use tidegate_runtime::metrics::Metrics;
@@ -36,14 +36,14 @@ pub(crate) struct InheritedTier {
 pub(crate) async fn take_over(
     old_process: Option<OldProcess>,
     pools: &PoolSet,
-    wills: &Arc<Wills>,
+    returns: &Arc<Returns>,
     metrics: &Metrics,
     history: &MetricHistory,
 ) -> Result<(Option<OldProcess>, InheritedTier), HandoverError> {
     let Some(mut old_process) = old_process else {
         return Ok((None, InheritedTier::default()));
     };
-    let has_keys = old_process.link.take().map(|link| wills.link_predecessor(link));
+    let has_keys = old_process.link.take().map(|link| returns.link_predecessor(link));
     let serve = async {
         for running in &pools.now().current {
             // An error means that the pool has ended.
@@ -59,7 +59,7 @@ pub(crate) async fn take_over(
     if let Some(has_keys) = has_keys.filter(|_| inherited_state.links_wills) {
         drop(tokio::time::timeout(KEYS_TIMEOUT, has_keys).await);
     } else {
-        wills.unlink_predecessor();
+        returns.unlink_predecessor();
     }
     metrics.inherit(&inherited_state.counters);
     recorder::resume(inherited_state.events);

@@ -5,8 +5,8 @@ use super::access::access_list::{AccessList, AddressAccess, AddressLists, Banned
 use super::connection_limit::{ConnectionLimit, ConnectionPermit};
 use super::settings::Settings;
 use super::source::{NameClaim, SourcePermit, SourcePolicy};
+use crate::goodbye::BoxedPermit;
 use crate::relay::{self, Admission, CountedSource, NameLimitExceeded};
-use crate::wills::BoxedPermit;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -1,6 +1,6 @@
 //! The limits that a connection counts towards, as far as they depend on what the client sends.
 
-use crate::wills::BoxedPermit;
+use crate::goodbye::BoxedPermit;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use tidegate_runtime::close_reason::CloseReason;

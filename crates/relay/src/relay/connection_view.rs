@@ -3,7 +3,7 @@
 use super::connection::{Connection, RevocationState};
 use super::details::{ConnectionOrigin, Details, FailedAttempt, TlsVersion};
 use super::worker_clock::WorkerClock;
-use crate::wills::Wills;
+use crate::goodbye::Holds;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -209,8 +209,8 @@ impl ConnectionView<'_> {
     }
 
     /// For how much longer the client's will is held after a planned close.
-    pub fn will_held_for(&self, wills: &Wills) -> Option<Duration> {
-        wills.held_for(self.details.will.as_ref()?.login?)
+    pub fn will_held_for(&self, holds: &Holds) -> Option<Duration> {
+        holds.held_for(self.details.will.as_ref()?.login?)
     }
 
     /// The keys of the holds that the connection may end.

@@ -6,7 +6,7 @@ use super::migration::ConnectionState;
 use super::registry::ConnectionRegistry;
 use super::settings::{AccessLog, Settings};
 use super::worker_clock::WorkerClock;
-use crate::wills::Wills;
+use crate::goodbye::Goodbyes;
 use std::sync::Arc;
 use tidegate_brokers::pool::{Pool, Zones};
 use tidegate_runtime::metrics::{ListenerTallies, RuleTallies};
@@ -70,7 +70,7 @@ pub struct ListenerContext {
     /// none.
     pub fallback: Option<Arc<Self>>,
     /// The held wills of the instance.
-    pub wills: Arc<Wills>,
+    pub goodbyes: Arc<Goodbyes>,
     /// Use TLS towards the brokers.
     pub outbound: Option<Arc<tls::OutboundTls>>,
     /// The worker's counters for the listener.

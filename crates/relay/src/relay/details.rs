@@ -2,7 +2,7 @@
 //! it between threads.
 
 use super::identity::{ClientNames, NameField};
-use crate::wills::Wills;
+use crate::goodbye::Returns;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -282,8 +282,8 @@ impl Details {
     }
 
     /// Adds the [`WillRecord`], if a hold may need it.
-    pub(super) fn record_will(&mut self, connect: &Connect<'_>, wills: &Wills) {
-        if connect.will.is_none() && !wills.is_any() {
+    pub(super) fn record_will(&mut self, connect: &Connect<'_>, returns: &Returns) {
+        if connect.will.is_none() && !returns.is_any() {
             return;
         }
         let Connect { client_id, username, password, .. } = *connect;

@@ -14,7 +14,7 @@ use super::forward::layers::TransportLayers;
 use super::registry::ConnectionRegistry;
 use super::settings::Settings;
 use super::worker_clock::WorkerClock;
-use crate::wills::{HeldConnection, HeldSocket, HoldTicket, Wills};
+use crate::goodbye::{Goodbyes, HeldConnection, HeldSocket, HoldTicket};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,8 +39,8 @@ pub struct SocketlessListener {
     pub clock: WorkerClock,
     /// The listener and the pool.
     pub origin: Arc<ConnectionOrigin>,
-    /// The holds of the process.
-    pub wills: Arc<Wills>,
+    /// What goes on after the planned closes of the process.
+    pub goodbyes: Arc<Goodbyes>,
 }
 
 /// A pool that can serve the listener's clients.
@@ -79,7 +79,7 @@ impl SocketlessListener {
         let accepted = self.enter(peer, now());
         let mut details = accepted.connection.details();
         details.record_connect(connect);
-        details.record_will(connect, &self.wills);
+        details.record_will(connect, &self.goodbyes.returns);
         drop(details);
         accepted
     }
@@ -142,7 +142,7 @@ impl SocketlessConnection {
                 dialer,
                 connection: &self.connection,
                 origin,
-                wills: &self.listener.wills,
+                goodbyes: &self.listener.goodbyes,
                 comeback: &self.comeback,
                 pool,
                 settings: &settings,
@@ -176,14 +176,19 @@ impl SocketlessConnection {
             details.set_subscribed();
         }
         drop(details);
-        let SocketlessListener { wills, origin, .. } = &*self.listener;
+        let SocketlessListener { goodbyes, origin, .. } = &*self.listener;
         let stage = broker.map(|_| ComebackStage::Accepted);
-        std::mem::take(&mut self.comeback).report(stage, wills, origin, &self.connection);
+        std::mem::take(&mut self.comeback).report(
+            stage,
+            &goodbyes.returns,
+            origin,
+            &self.connection,
+        );
     }
 
     /// Begins a planned close. `None`: its will is not held.
     pub fn expect_return(&self, reason: CloseReason) -> Option<HoldTicket> {
-        self.connection.expect_return(&self.listener.wills, reason, true)
+        self.connection.expect_return(&self.listener.goodbyes, reason, true)
     }
 
     /// The client has gone.
@@ -199,7 +204,7 @@ impl SocketlessConnection {
             permit: None,
         };
         drop(details);
-        self.connection.hold(ticket, held, self.listener.wills.settings().hold);
+        self.connection.hold(ticket, held);
     }
 }
 

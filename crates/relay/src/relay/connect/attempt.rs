@@ -154,7 +154,7 @@ impl<D: Dialer> Attempt<'_, D> {
 
     /// Returns when the client stops waiting for the answer to a request from `sent_at`.
     async fn wait(&self, stage: SearchStage, sent_at: Instant, limits: &mut SearchLimits<D::Link>) {
-        let SearchingClient { dialer, pool, settings, wills, origin, connection, .. } =
+        let SearchingClient { dialer, pool, settings, goodbyes, origin, connection, .. } =
             self.searcher;
         let mut answer_by = match settings.connack_timeout {
             Some(timeout) => limits.deadline.min(sent_at + timeout),
@@ -165,7 +165,7 @@ impl<D: Dialer> Attempt<'_, D> {
         let awaited = AwaitedBroker { endpoint: self.endpoint, origin: Arc::clone(origin) };
         connection.details().awaited = Some(Box::new(awaited));
         dialer.sleep_until(answer_by.min(sent_at + FAILED_AFTER)).await;
-        report_unserved(wills, origin, connection);
+        report_unserved(&goodbyes.returns, origin, connection);
         let Some(timeout) = settings.connack_timeout else {
             dialer.sleep_until(sent_at + SILENT_AFTER).await;
             if !pool.has_answered_since(self.endpoint, sent_at) {
@@ -268,7 +268,7 @@ impl<D: Dialer> Drop for OpenRequest<'_, D> {
             (RequestState::Ended(LoginEnd::Reset), _) => self.link.reset_on_close(),
             _ => {}
         }
-        self.link.leave(searcher.wills);
+        self.link.leave(&searcher.goodbyes.partings);
         if !was_shown {
             slot.record_unanswered(self.sent_at);
         }

@@ -3,11 +3,11 @@
 
 use super::dialer::{FoundBroker, KeepAlive};
 use super::pending_client::JoinRefusal;
+use crate::goodbye::{RELEASE_TIMEOUT, Returns};
 use crate::relay::connection::Connection;
 use crate::relay::context::ListenerContext;
 use crate::relay::details::ConnectionOrigin;
 use crate::relay::guard::ConnectionGuard;
-use crate::wills::{RELEASE_TIMEOUT, Wills};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,12 +30,12 @@ impl ComebackState {
     /// never waits, and none waits twice.
     pub(crate) async fn release<S: Future<Output = ()>>(
         &self,
-        wills: &Wills,
+        returns: &Returns,
         origin: &ConnectionOrigin,
         connection: &Connection,
         sleep_until: impl FnOnce(Instant) -> S,
     ) -> Duration {
-        if !wills.is_any() || self.0.lock().is_some() {
+        if !returns.is_any() || self.0.lock().is_some() {
             return Duration::ZERO;
         }
         let keys = connection.details().keys(origin);
@@ -47,11 +47,11 @@ impl ComebackState {
         Box::pin(async move {
             let begun = Instant::now();
             let comeback = Comeback { keys, stage: ComebackStage::Connecting };
-            let mut release = wills.report(comeback, connection.accepted);
+            let mut release = returns.report(comeback, connection.accepted);
             *self.0.lock() = Some(release.recognition);
             tokio::select! {
                 biased;
-                () = wills.complete(&mut release, comeback, connection.accepted) => {}
+                () = returns.complete(&mut release, comeback, connection.accepted) => {}
                 () = sleep_until(begun + RELEASE_TIMEOUT) => {}
             }
             *self.0.lock() = Some(release.recognition);
@@ -65,12 +65,12 @@ impl ComebackState {
     pub(crate) fn report(
         self,
         stage: Option<ComebackStage>,
-        wills: &Arc<Wills>,
+        returns: &Arc<Returns>,
         origin: &ConnectionOrigin,
         connection: &Arc<Connection>,
     ) -> bool {
         let recognition = self.0.into_inner();
-        if recognition.is_none() && !wills.is_any() {
+        if recognition.is_none() && !returns.is_any() {
             return false;
         }
         let Recognition { is_known, is_cancelled } = recognition.unwrap_or_default();
@@ -82,15 +82,15 @@ impl ComebackState {
         keys.broker = details.broker_key(connection.origin());
         drop(details);
         if stage.is_none() {
-            report_unserved(wills, origin, connection);
+            report_unserved(returns, origin, connection);
         }
         match stage {
             Some(stage @ ComebackStage::Accepted) if is_cancelled => {
-                wills.report_settled(Comeback { keys, stage }, connection.accepted);
+                returns.report_settled(Comeback { keys, stage }, connection.accepted);
             }
             Some(ComebackStage::Accepted) => {
                 let weak = Arc::downgrade(connection);
-                wills.report_accepted(keys, connection.accepted, move || {
+                returns.report_accepted(keys, connection.accepted, move || {
                     if let Some(connection) = weak.upgrade() {
                         connection.details().set_known();
                     }
@@ -100,7 +100,7 @@ impl ComebackState {
             None if keys.topic.is_some() && recognition.is_none() => {}
             _ => {
                 let stage = ComebackStage::NotAccepted;
-                drop(wills.report(Comeback { keys, stage }, connection.accepted));
+                drop(returns.report(Comeback { keys, stage }, connection.accepted));
             }
         }
         is_cancelled
@@ -112,13 +112,14 @@ impl ComebackState {
         outcome: &mut Result<FoundBroker<L>, JoinRefusal>,
         guard: &ConnectionGuard,
     ) {
-        let ListenerContext { wills, origin, parse_mqtt, .. } = &*guard.context;
+        let ListenerContext { goodbyes, origin, parse_mqtt, .. } = &*guard.context;
         let stage = outcome.as_ref().ok().map(|found| match found.answer.keep_alive {
             // Enhanced authentication goes on, and may fail.
             KeepAlive::Unknown => ComebackStage::NotAccepted,
             KeepAlive::Server(_) => ComebackStage::Accepted,
         });
-        let is_cancelled = *parse_mqtt && self.report(stage, wills, origin, &guard.connection);
+        let is_cancelled =
+            *parse_mqtt && self.report(stage, &goodbyes.returns, origin, &guard.connection);
         if let Err(JoinRefusal { end, .. }) = outcome
             && is_cancelled
         {
@@ -138,8 +139,12 @@ impl ComebackState {
 
 /// Tells the job that has closed this client, if there is one, that the client has got no broker so
 /// far.
-pub(super) fn report_unserved(wills: &Wills, origin: &ConnectionOrigin, connection: &Connection) {
-    if !wills.is_any() {
+pub(super) fn report_unserved(
+    returns: &Returns,
+    origin: &ConnectionOrigin,
+    connection: &Connection,
+) {
+    if !returns.is_any() {
         return;
     }
     let keys = connection.details().keys(origin);
@@ -148,6 +153,6 @@ pub(super) fn report_unserved(wills: &Wills, origin: &ConnectionOrigin, connecti
     // would count as unserved for good.
     if let Some(id) = keys.id.filter(|_| keys.login.is_some()) {
         let comeback = if is_denied { Comeback::denied(id) } else { Comeback::unserved(id) };
-        drop(wills.report(comeback, connection.accepted));
+        drop(returns.report(comeback, connection.accepted));
     }
 }

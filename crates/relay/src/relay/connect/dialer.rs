@@ -3,7 +3,7 @@
 //!
 //! An implementation only sends and receives. Every decision is on the other side of this seam.
 
-use crate::wills::Wills;
+use crate::goodbye::Partings;
 use tidegate_brokers::pool::{LateAnswer, Slot};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
@@ -57,8 +57,8 @@ pub trait BrokerLink {
     fn reset_on_close(&mut self);
 
     /// Stops reading the connection, because its client has left it. If the broker is to close
-    /// first, the thread of `wills` ends the connection later.
-    fn leave(&mut self, wills: &Wills);
+    /// first, `partings` ends the connection later.
+    fn leave(&mut self, partings: &Partings);
 
     /// Keeps the connection open, even after this is dropped, until the broker answers.
     /// `has_client_ended`: its close is an answer, too.

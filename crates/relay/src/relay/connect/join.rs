@@ -63,7 +63,7 @@ pub(crate) async fn join(
         dialer: &dialer,
         connection: &connection,
         origin: &context.origin,
-        wills: &context.wills,
+        goodbyes: &context.goodbyes,
         comeback,
         pool: &context.pool,
         settings: pool,

@@ -109,7 +109,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             (Some(request), Ok(found)) if found.answer.is_accepted() => request.served(),
             (Some(request), Ok(found)) if request.record_denial() => {
                 // The job that has closed the client would otherwise see only that it got in.
-                report_unserved(searcher.wills, searcher.origin, searcher.connection);
+                report_unserved(&searcher.goodbyes.returns, searcher.origin, searcher.connection);
                 let reply = std::mem::take(&mut found.answer.reply);
                 outcome = Err(JoinRefusal { end: CloseReason::ConnectFailed.into(), reply });
             }
@@ -153,7 +153,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             // End the hold before the pick, because the held connection may have the last place at
             // a broker. Do so only if a broker is open, so that a client that finds none keeps its
             // will.
-            if searcher.wills.is_any() && searcher.pool.has_open_endpoint() {
+            if searcher.goodbyes.returns.is_any() && searcher.pool.has_open_endpoint() {
                 searcher.release_will().await;
             }
             let outcome = self.try_brokers().await;

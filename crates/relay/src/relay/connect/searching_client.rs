@@ -2,9 +2,9 @@
 
 use super::comeback::ComebackState;
 use super::dialer::{ClientEnd, Dialer};
+use crate::goodbye::Goodbyes;
 use crate::relay::connection::Connection;
 use crate::relay::details::ConnectionOrigin;
-use crate::wills::Wills;
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ pub(crate) struct SearchingClient<'a, D> {
     pub(crate) dialer: &'a D,
     pub(crate) connection: &'a Connection,
     pub(crate) origin: &'a Arc<ConnectionOrigin>,
-    pub(crate) wills: &'a Wills,
+    pub(crate) goodbyes: &'a Goodbyes,
     pub(crate) comeback: &'a ComebackState,
     pub(crate) pool: &'a Arc<Pool>,
     pub(crate) settings: &'a PoolSettings,
@@ -118,7 +118,7 @@ impl<D: Dialer> SearchingClient<'_, D> {
 
     pub(super) fn release_will(&self) -> impl Future<Output = Duration> {
         let sleep_until = |at| self.dialer.sleep_until(at);
-        self.comeback.release(self.wills, self.origin, self.connection, sleep_until)
+        self.comeback.release(&self.goodbyes.returns, self.origin, self.connection, sleep_until)
     }
 
     pub(super) fn sleep(&self, span: Duration) -> impl Future<Output = ()> {

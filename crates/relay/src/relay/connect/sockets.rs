@@ -4,13 +4,13 @@ use super::attempt::timed_out;
 use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, Dialer, KeepAlive};
 use super::handshake::{self, HandshakeError};
 use super::pending_client::ConnectInfo;
+use crate::goodbye::Partings;
 use crate::relay::connection::Connection;
 use crate::relay::context::ListenerContext;
 use crate::relay::forward::framing::Framing;
 use crate::relay::forward::stream::Stream;
 use crate::relay::kernel;
 use crate::relay::socket::Socket;
-use crate::wills::Wills;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -70,11 +70,11 @@ impl BrokerLink for SocketLink {
         let _failed = kernel::reset_on_close(self.stream.socket());
     }
 
-    fn leave(&mut self, wills: &Wills) {
+    fn leave(&mut self, partings: &Partings) {
         if self.stream.awaits_close()
             && let Ok((socket, layers)) = self.stream.detach()
         {
-            return wills.part_unread(socket, Box::new(layers));
+            return partings.part_unread(socket, Box::new(layers));
         }
         // The socket may outlive this connection, so it must not wake the worker any more.
         self.stream.socket().unwatch();

@@ -8,7 +8,7 @@
 //!    lost. It ends at once for a member of a share group, and if there is a will, which must come
 //!    before the client is back.
 //! 4. The broker gets a DISCONNECT if the client has no will, so that it sees no failure. Otherwise
-//!    its connection is held ([`crate::wills`]), or just ends.
+//!    its connection is held ([`crate::goodbye::Holds`]), or just ends.
 //!
 //! For this, both directions are followed packet by packet. MQTT 3.x clients without a will are not
 //! followed: a broker treats the end of their connection like a DISCONNECT. [`ClosingConnection`]
@@ -17,13 +17,13 @@
 use super::Relay;
 use super::direction::{BrokerGoodbye, RelayPath};
 use super::gate::PacketGate;
+use crate::goodbye::{Goodbyes, HeldConnection, HeldSocket, HoldTicket, LostMessages, Settings};
 use crate::relay::admission::Admission;
 use crate::relay::connection::Connection;
 use crate::relay::details::{ConnectionOrigin, Details};
 use crate::relay::identity::NameField;
 use crate::relay::position::Boundaries;
 use crate::relay::worker_clock::WorkerClock;
-use crate::wills::{self, HeldConnection, HeldSocket, HoldTicket, LostMessages, Wills};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -67,8 +67,6 @@ pub(super) struct Leaving {
 #[derive(Debug)]
 struct PlannedHold {
     ticket: HoldTicket,
-    /// How long the connection is held: the setting `goodbye.hold`.
-    span: Duration,
     /// The tick by which the client's last packet has to reach the broker.
     complete_by: u32,
     to_broker: PacketGate,
@@ -123,11 +121,7 @@ impl Details {
 
     /// Describes the client for the table of holds. `None`: its will is not to be held, or it has
     /// none.
-    fn to_hold(
-        &self,
-        settings: &wills::Settings,
-        origin: &ConnectionOrigin,
-    ) -> Option<ClosedClient> {
+    fn to_hold(&self, settings: &Settings, origin: &ConnectionOrigin) -> Option<ClosedClient> {
         let (record, client_id) = (self.will.as_ref()?, self.client_id.as_deref()?);
         let will = record.topic.as_ref()?;
         let is_held = record.login.is_some()
@@ -144,33 +138,30 @@ impl Connection {
     /// Tells the holds that a planned close begins. `None`: the will is not going to be held.
     pub(crate) fn expect_return(
         &self,
-        wills: &Arc<Wills>,
+        goodbyes: &Goodbyes,
         reason: CloseReason,
         can_hold: bool,
     ) -> Option<HoldTicket> {
+        let settings = goodbyes.settings();
         let details = self.details();
-        let client = details.to_hold(&wills.settings(), self.origin()).filter(|_| can_hold);
+        let client = details.to_hold(&settings, self.origin()).filter(|_| can_hold);
         let is_awaited = reason == CloseReason::Emptied && details.session_and_will.has_session();
         let session = details.keys(self.origin()).id.zip(details.endpoint).filter(|_| is_awaited);
         drop(details);
         if let Some((id, endpoint)) = session {
-            wills.expect_session(id, endpoint, self.accepted);
+            goodbyes.returns.expect_session(id, endpoint, self.accepted, settings.hold);
         }
         let pool = &self.origin().pool;
-        let client = client.filter(|_| reason != CloseReason::Drained || wills.admits(pool))?;
-        wills.expect(pool, client, Some(self.accepted))
+        let client =
+            client.filter(|_| reason != CloseReason::Drained || goodbyes.holds.admits(pool))?;
+        goodbyes.holds.expect(pool, client, self.accepted, settings.hold)
     }
 
     /// The client has left: passes its broker's connection to the holds.
-    pub(crate) fn hold(
-        &self,
-        ticket: HoldTicket,
-        held: HeldConnection<impl HeldSocket>,
-        span: Duration,
-    ) {
+    pub(crate) fn hold(&self, ticket: HoldTicket, held: HeldConnection<impl HeldSocket>) {
         let keys = self.details().comeback_keys(self.origin());
         ticket.report_departure(keys, self.accepted);
-        ticket.hold(held, span);
+        ticket.hold(held);
     }
 }
 
@@ -216,13 +207,12 @@ impl Relay {
         if !self.guard.has_end() {
             self.phase.close(reason);
         }
-        let (connection, wills) = (&self.guard.connection, &self.guard.context.wills);
-        let (settings, position) = (wills.settings(), self.up.position());
+        let (connection, goodbyes) = (&self.guard.connection, &self.guard.context.goodbyes);
+        let (settings, position) = (goodbyes.settings(), self.up.position());
         let has_will = connection.details().session_and_will.will_delay_s().is_some();
-        let ticket = connection.expect_return(wills, reason, position.is_some());
+        let ticket = connection.expect_return(goodbyes, reason, position.is_some());
         let hold = ticket.zip(position).map(|(ticket, position)| PlannedHold {
             ticket,
-            span: settings.hold,
             complete_by: now.saturating_add(WorkerClock::ticks(settings.hold)),
             to_broker: PacketGate::new(position),
             to_client: None,
@@ -336,7 +326,7 @@ impl Relay {
 
     /// Sends the client the reason for the end, if the operator wants that.
     pub(super) fn send_reason(&mut self, reason: CloseReason) {
-        if self.guard.context.wills.settings().disconnect {
+        if self.guard.context.goodbyes.settings().disconnect {
             self.send_disconnect(reason_code(reason));
         }
     }
@@ -371,14 +361,14 @@ impl Relay {
             let _gone =
                 with_scratch(|scratch| self.broker.poll_send_copy(DISCONNECT, &mut scratch.sealed));
         }
-        let Some(PlannedHold { mut ticket, span, to_client, .. }) = leaving.hold else {
+        let Some(PlannedHold { mut ticket, to_client, .. }) = leaving.hold else {
             return;
         };
         let position = to_client.map(|gate| gate.read()).or_else(|| self.down.position());
         if goodbye == BrokerGoodbye::Hold
             && let Some(connection) = self.detach_broker(position, admitted)
         {
-            return self.guard.connection.hold(ticket, connection, span);
+            return self.guard.connection.hold(ticket, connection);
         }
         // Close the broker's connection and free its slot before the ticket is dropped, which lets
         // the client's next CONNECT go on. The will must come before that CONNECT.

@@ -1,7 +1,7 @@
 //! TLS and WebSocket between the application's bytes and a socket.
 
 use super::framing::{Framing, FramingEnd};
-use crate::wills::{BrokerTransport, SocketReader};
+use crate::goodbye::{BrokerTransport, SocketReader};
 use std::io;
 use std::ops::Range;
 use tidegate_tls::TlsState;

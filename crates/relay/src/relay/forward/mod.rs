@@ -175,7 +175,7 @@ impl Relay {
             && let Some(permit) = admitted.and_then(Admission::try_acquire_permit)
             && let Ok((socket, layers)) = self.broker.detach()
         {
-            self.guard.context.wills.part(socket, Box::new(layers), permit);
+            self.guard.context.goodbyes.partings.part(socket, Box::new(layers), permit);
         }
     }
 

@@ -43,10 +43,14 @@ pub(super) const WANTS_CONNECTIONS: (WillKey, u64) = (WillKey(NonZeroU64::MIN), 
 /// An entry of the reply to [`WillRequest::Connected`]: the id or topic of a connection, its
 /// tenant, and its age in milliseconds. It has no field names, because there may be hundreds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FoundClient(pub(super) WillKey, pub(super) Option<Tenant>, pub(super) u64);
+pub(in crate::goodbye) struct FoundClient(
+    pub(in crate::goodbye) WillKey,
+    pub(in crate::goodbye) Option<Tenant>,
+    pub(in crate::goodbye) u64,
+);
 
 impl FoundClient {
-    pub(super) const fn key(self) -> WillKey {
+    pub(in crate::goodbye) const fn key(self) -> WillKey {
         self.0
     }
 
@@ -61,7 +65,7 @@ impl FoundClient {
     }
 
     /// `is_topic`: whether a key was asked for as a topic.
-    pub(super) fn comeback(self, is_topic: impl Fn(WillKey) -> bool) -> AgedComeback {
+    pub(in crate::goodbye) fn comeback(self, is_topic: impl Fn(WillKey) -> bool) -> AgedComeback {
         let Self(key, tenant, age_ms) = self;
         let (id, topic) = if is_topic(key) { (None, Some(key)) } else { (Some(key), None) };
         let keys = ClientKeys { id, login: None, topic, tenant, broker: None };
@@ -71,7 +75,7 @@ impl FoundClient {
 
 /// A comeback on its way to another process, with the milliseconds since its connection began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AgedComeback(pub(super) Comeback, pub(super) u64);
+pub(in crate::goodbye) struct AgedComeback(pub(in crate::goodbye) Comeback, pub(super) u64);
 
 impl AgedComeback {
     pub(super) fn new(comeback: Comeback, at: Instant) -> Self {
@@ -79,7 +83,7 @@ impl AgedComeback {
     }
 
     /// When the comeback's connection began, on this process's clock.
-    pub(super) fn at(self) -> Instant {
+    pub(in crate::goodbye) fn at(self) -> Instant {
         now().checked_sub(Duration::from_millis(self.1)).unwrap_or_else(now)
     }
 }
@@ -142,7 +146,7 @@ mod tests {
         let anonymous = Tenant::of(TenantNames::default());
         for tenant in [tenant, anonymous] {
             let found = FoundClient(key(u64::MAX), Some(tenant), 1 << 39);
-            let reply = vec![found; crate::wills::lookup::FOUND_MAX];
+            let reply = vec![found; crate::goodbye::returns::lookup::FOUND_MAX];
             assert!(json(&reply).len() <= tidegate_gossip::REPLY_BYTES_MAX);
             assert_eq!(serde_json::from_str::<Vec<FoundClient>>(&json(&reply)).unwrap(), reply);
         }

@@ -3,9 +3,9 @@
 //! A comeback can be lost, or reach a member that does not know the holder. So the members are
 //! asked for a client before its will is published.
 
-use super::handle::ComebackSource;
-use super::request::FoundClient;
-use super::{RELEASE_TIMEOUT, Wills, lookup};
+use super::Holds;
+use crate::goodbye::Returns;
+use crate::goodbye::returns::{BACKLOG_TIME, ComebackSource, FoundClient, lookup};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,13 +15,11 @@ use tidegate_tier::wills::{HoldEnding, WillKey};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, sleep_until};
 
-/// The interval of [`watch`] while wills are held, and while there are only other entries.
-const TICK: Duration = Duration::from_millis(50);
-const SLOW_TICK: Duration = Duration::from_secs(1);
+/// Operators filter the log by this target.
+const LOG_TARGET: &str = "tidegate::wills::expiry";
 
-/// For this long after a stall of this process, a message that is read may have been waiting since
-/// the stall.
-const BACKLOG_TIME: Duration = Duration::from_secs(1);
+/// The interval of [`watch`] while wills are held.
+const TICK: Duration = Duration::from_millis(50);
 
 /// Most holds that end in one tick to make room for clients.
 const YIELDED_MAX: usize = 64;
@@ -32,32 +30,6 @@ const QUERY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Queries that wait for replies at a time.
 const QUERIES_MAX: usize = 8;
-
-/// Notices that this process did not run for so long that a CONNECT has stopped waiting for it.
-#[derive(Debug, Default)]
-pub(super) struct StallWatch {
-    /// `None` while no will is held.
-    ticked_at: Option<Instant>,
-    resumed_at: Option<Instant>,
-}
-
-impl StallWatch {
-    fn is_late(&self, now: Instant) -> bool {
-        self.ticked_at.is_some_and(|at| now.saturating_duration_since(at) > RELEASE_TIMEOUT)
-    }
-
-    fn tick(&mut self, is_holding: bool, now: Instant) {
-        if self.is_late(now) {
-            self.resumed_at = Some(now);
-        }
-        self.ticked_at = is_holding.then_some(now);
-    }
-
-    /// Whether what is read now may have waited during a stall.
-    pub(super) fn has_stalled(&self, now: Instant) -> bool {
-        self.is_late(now) || self.resumed_at.is_some_and(|at| now < at + BACKLOG_TIME)
-    }
-}
 
 /// Decides how many holds end to make room for clients that wait for the instance's limit.
 #[derive(Debug, Default)]
@@ -79,62 +51,55 @@ impl RoomMaker {
     }
 }
 
-/// Watches for stalls, forgets old entries, and makes room for clients. Sleeps while the table is
-/// empty.
-pub(super) async fn watch(wills: Arc<Wills>) {
+/// Watches for stalls, and makes room for clients. Sleeps while no will is held.
+pub(super) async fn watch(holds: Arc<Holds>, has_waiting_client: impl Fn() -> bool) {
+    let returns = &holds.returns;
     let (mut room, mut was_giving_way) = (RoomMaker::default(), false);
     loop {
-        let is_giving_way = wills.hold_share() < 1.0;
+        let is_giving_way = holds.share() < 1.0;
         if is_giving_way && !was_giving_way {
             tidegate_runtime::warn!(
+                target: LOG_TARGET,
                 "the instances report returning clients too late to cancel their wills: a stop holds fewer wills, and other planned closes slow down; check their CPU and the network between them"
             );
         }
         was_giving_way = is_giving_way;
-        let held = wills.held();
+        let held = holds.held();
         let is_holding = held > 0;
-        let is_empty = wills.change(|state| {
-            state.stall.tick(is_holding, now());
-            state.table.expire(now());
-            state.table.is_empty()
-        });
-        let count = room.tick(is_holding && (wills.host.has_waiting_client)(), held);
-        let oldest: Vec<_> = wills.state.lock().table.open_holds().take(count).collect();
+        returns.state.lock().holds.stall.tick(is_holding, now());
+        let count = room.tick(is_holding && has_waiting_client(), held);
+        let oldest: Vec<_> = returns.state.lock().table.open_holds().take(count).collect();
         for number in oldest {
-            wills.end(number, HoldEnding::Will);
+            returns.end_hold(number, HoldEnding::Will);
         }
         if is_holding {
             sleep(TICK).await;
-            continue;
-        }
-        tokio::select! {
-            biased;
-            () = sleep(SLOW_TICK), if !is_empty => {}
-            () = wills.signals.for_watch.notified() => {}
+        } else {
+            holds.began.notified().await;
         }
     }
 }
 
 /// Ends the holds whose time is over. The members are first asked for the clients, and the will is
 /// published unless one of them has a connection that cancels it. Up to 10 000 a second.
-pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
+pub(super) async fn publish_doubtful(returns: Arc<Returns>) {
     let queries = Arc::new(Semaphore::new(QUERIES_MAX));
     while let Ok(place) = Arc::clone(&queries).acquire_owned().await {
-        while wills.state.lock().doubtful.is_empty() {
-            wills.signals.doubted.notified().await;
+        while returns.state.lock().holds.doubtful.is_empty() {
+            returns.signals.doubted.notified().await;
         }
         // After a stall, first let the comebacks arrive that have queued meanwhile or are being
         // repeated, or the wills of clients that are back would be published.
-        let has_stalled = wills.state.lock().stall.has_stalled(now());
+        let has_stalled = returns.state.lock().holds.stall.has_stalled(now());
         sleep(if has_stalled { BACKLOG_TIME } else { TICK }).await;
         let (due_at, numbers, left) = {
-            let doubtful = &mut wills.state.lock().doubtful;
+            let doubtful = &mut returns.state.lock().holds.doubtful;
             let due_at = doubtful[0].1;
             let taken = doubtful.drain(..doubtful.len().min(lookup::CLIENTS_MAX));
             (due_at, taken.map(|(number, _)| number).collect(), doubtful.len())
         };
-        let own = Arc::clone(&wills);
-        wills.tasks.spawn(async move {
+        let own = Arc::clone(&returns);
+        returns.tasks.spawn(async move {
             end_doubtful(&own, numbers, has_stalled, |keys| {
                 lookup::find_clients(&own.membership, keys, due_at)
             })
@@ -150,21 +115,21 @@ pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
 /// Ends these holds. `has_stalled`: they have waited for a stall already. `find_clients` asks the
 /// members.
 async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
-    wills: &Wills,
+    returns: &Returns,
     numbers: Vec<EntryNumber>,
     has_stalled: bool,
     mut find_clients: impl FnMut(Vec<(WillKey, Instant)>) -> F,
 ) {
     let (mut clients, mut topics) = (Vec::new(), HashSet::new());
     for number in &numbers {
-        let [id, topic] = wills.state.lock().table.keys_of(*number);
+        let [id, topic] = returns.state.lock().table.keys_of(*number);
         clients.extend(id.into_iter().chain(topic));
         topics.extend(topic.map(|(key, _)| key));
     }
     let mut connected = find_clients(clients.clone()).await;
     // If this process stalled during the query, the replies may be outdated, so ask again. Do that
     // only once, so that a starved process still publishes wills.
-    if !has_stalled && wills.state.lock().stall.has_stalled(now()) {
+    if !has_stalled && returns.state.lock().holds.stall.has_stalled(now()) {
         sleep(BACKLOG_TIME).await;
         let again = find_clients(clients).await;
         // A connection that is reported twice would end two holds with its topic.
@@ -176,10 +141,10 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
     connected.sort_by_key(|found| topics.contains(&found.key()));
     for found in connected {
         let aged = found.comeback(|key| topics.contains(&key));
-        drop(wills.report_here(aged.0, aged.at(), ComebackSource::LastQuery));
+        drop(returns.report_here(aged.0, aged.at(), ComebackSource::LastQuery));
     }
     // A will that left now could reach the broker just after the client that is connecting.
-    let with_time = |number| (wills.state.lock().table.verdict_due_at(number), number);
+    let with_time = |number| (returns.state.lock().table.verdict_due_at(number), number);
     let mut ending: Vec<_> = numbers.into_iter().map(with_time).collect();
     ending.sort_unstable();
     let mut published = BTreeMap::new();
@@ -187,12 +152,13 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
         if let Some(due_at) = due_at {
             sleep_until(due_at.into()).await;
         }
-        if let Some(pool) = wills.end(number, HoldEnding::Will) {
+        if let Some(pool) = returns.end_hold(number, HoldEnding::Will) {
             *published.entry(pool).or_insert(0_u64) += 1;
         }
     }
     for (pool, wills) in published {
         tidegate_runtime::info!(
+            target: LOG_TARGET,
             pool = &*pool,
             wills,
             "clients did not come back, so the brokers publish their wills"
@@ -203,11 +169,9 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wills::{Settings, WillHost};
     use std::task::{Context, Poll, Waker};
     use tidegate_runtime::tasks::Tasks;
     use tidegate_tier::wills::{ClientKeys, ClosedClient};
-    use tokio::sync::mpsc;
     use tokio::time::advance;
 
     const STALL: Duration = Duration::from_secs(3);
@@ -215,18 +179,11 @@ mod tests {
     /// How a doubtful hold ends, and after how many queries. For each query: whether the process
     /// stalls during it, and whether a member has the client.
     async fn ending_after(queries: &[(bool, bool)]) -> (Poll<HoldEnding>, usize) {
-        let host =
-            WillHost { has_waiting_client: Box::new(|| false), scan_clients: Box::new(|_| {}) };
-        let wills = Wills::new(
-            Settings::default(),
-            host,
-            Tasks::default(),
-            mpsc::channel(1).0,
-            mpsc::channel(1).0,
-        );
+        let returns = Returns::spawn(Arc::new(|_| {}), &Tasks::default());
+        let holds = Arc::new(Holds::new(Arc::clone(&returns)));
         let keys = ClientKeys { id: WillKey::of_id("meter"), ..ClientKeys::default() };
         let client = ClosedClient { keys, is_retained: false, has_delay: false };
-        let mut ticket = wills.expect("pool", client, Some(now())).unwrap();
+        let mut ticket = holds.expect("pool", client, now(), STALL).unwrap();
         let mut asked = 0;
         let find_clients = |keys: Vec<(WillKey, Instant)>| {
             let (stalls, is_back) = queries[asked];
@@ -242,8 +199,8 @@ mod tests {
         };
         tokio::select! {
             biased;
-            () = watch(Arc::clone(&wills)) => {}
-            () = end_doubtful(&wills, vec![ticket.number], false, find_clients) => {}
+            () = watch(Arc::clone(&holds), || false) => {}
+            () = end_doubtful(&returns, vec![ticket.number], false, find_clients) => {}
         }
         (ticket.poll_ending(&mut Context::from_waker(Waker::noop())), asked)
     }
@@ -270,17 +227,5 @@ mod tests {
             ticks.map(|(is_waiting, held)| room.tick(is_waiting, held)),
             [0, 0, 1, 2, 0, 1, 0]
         );
-    }
-
-    #[test]
-    fn a_stall_is_noticed_before_and_after_the_next_tick_and_a_pause_without_holds_is_none() {
-        let (start, mut watch) = (now(), StallWatch::default());
-        let at = |ms| start + Duration::from_millis(ms);
-        watch.tick(true, at(0));
-        assert!(!watch.has_stalled(at(100)) && watch.has_stalled(at(3000)));
-        watch.tick(false, at(3000));
-        assert!(watch.has_stalled(at(3900)) && !watch.has_stalled(at(4000)));
-        watch.tick(true, at(60_000));
-        assert!(!watch.has_stalled(at(60_000)));
     }
 }

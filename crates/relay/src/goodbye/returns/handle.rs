@@ -1,20 +1,16 @@
-//! The table of an instance's holds, shared by all threads.
+//! The table of the clients that a process waits for, shared by all threads, and the way of a
+//! comeback to it.
 
-use super::expiry::{self, StallWatch};
-use super::held::{HeldConnection, HeldSocket};
-use super::lookup::{self, ClientLookup, ClientScan, LookupQueue};
-use super::members::HolderMessage;
-use super::{Membership, Settings, members};
+use super::Membership;
+use super::hold_ends::{HoldChannels, HoldEnds};
+use super::lookup::{self, ClientLookup, LookupQueue};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::fmt;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 use tidegate_runtime::clock::now;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::endpoint::EndpointId;
@@ -22,78 +18,61 @@ use tidegate_tier::members::view::ClusterView;
 use tidegate_tier::wills::filter::KeyFilter;
 use tidegate_tier::wills::holders::WillHolder;
 use tidegate_tier::wills::sessions::SessionsAway;
-use tidegate_tier::wills::table::{EntryNumber, HoldOutcome, MoveOutcome, Recognition, WillTable};
+use tidegate_tier::wills::table::{EntryNumber, MoveOutcome, Recognition, WillTable};
 use tidegate_tier::wills::{
     ClientKeys, ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey,
 };
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-
-/// The longest that a CONNECT waits for the end of its client's hold.
-pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
+use tokio::time::sleep;
 
 /// Comebacks that wait to be sent to other members, or to the old process. Further ones are
 /// dropped.
 pub(super) const QUEUED_MAX: usize = 16 * 1024;
 
-/// What the holds need from the rest of the instance.
-pub struct WillHost {
-    /// Whether a client waits because the instance is at its limit of connections.
-    pub has_waiting_client: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Visits the keys and the age of each connection that a broker has accepted. May block.
-    pub scan_clients: Box<ClientScan>,
-}
+/// How often entries that have been waited for long enough are forgotten.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The holds of this process, and the way to those of others.
-pub struct Wills {
-    settings: ArcSwap<Settings>,
-    pub(super) state: Mutex<HoldState>,
+/// The closed clients that this process waits for, and the way to those of other processes.
+pub struct Returns {
+    pub(in crate::goodbye) state: Mutex<ReturnState>,
     /// The table has entries. Without these two flags, a CONNECT checks nothing else.
     has_own: AtomicBool,
     has_holders: AtomicBool,
-    /// No client that comes back would find this process.
-    is_unreachable: AtomicBool,
     pub(super) holders: ArcSwap<Vec<WillHolder>>,
     /// The way to the other members.
     pub membership: Membership,
-    pub(super) host: WillHost,
     pub(super) lookups: LookupQueue,
-    /// The tasks of the thread that keeps the held connections.
-    pub(super) tasks: Tasks,
-    /// Counts the tasks that wait for a broker to close a connection without a hold.
-    pub(super) parting: TaskTracker,
-    pub(super) signals: WillSignals,
+    /// The tasks of the thread of [`crate::goodbye`].
+    pub(in crate::goodbye) tasks: Tasks,
+    pub(in crate::goodbye) signals: ReturnSignals,
     to_members: mpsc::Sender<(SocketAddr, HolderMessage)>,
 }
 
 /// Each wakes one task.
 #[derive(Default)]
-pub(super) struct WillSignals {
+pub(in crate::goodbye) struct ReturnSignals {
     /// Notified when holds have become doubtful, so that the members are asked for their clients.
-    pub(super) doubted: Notify,
+    pub(in crate::goodbye) doubted: Notify,
     /// The entries have changed.
-    pub(super) for_watch: Notify,
+    for_expiry: Notify,
     pub(super) for_members: Notify,
     pub(super) for_successor: Notify,
 }
 
 #[derive(Default)]
-pub(super) struct HoldState {
-    pub(super) table: WillTable,
-    holds: BTreeMap<EntryNumber, HoldChannels>,
-    /// Holds that end with the will, unless another member has their client, and since when.
-    pub(super) doubtful: Vec<(EntryNumber, Instant)>,
-    pub(super) stall: StallWatch,
+pub(in crate::goodbye) struct ReturnState {
+    pub(in crate::goodbye) table: WillTable,
+    pub(in crate::goodbye) holds: HoldEnds,
     pub(super) to_predecessor: Option<mpsc::Sender<ComebackRequest>>,
 }
 
-struct HoldChannels {
-    ending: Option<oneshot::Sender<HoldEnding>>,
-    /// Dropped when CONNECTs may go on; `None` from then on.
-    waiters: Option<Vec<oneshot::Sender<Recognition>>>,
-    /// `None` until the client has left.
-    until: Option<Instant>,
+/// A comeback for another member.
+#[derive(Debug)]
+pub(super) enum HolderMessage {
+    Now(ComebackRequest),
+    /// A comeback that is not urgent, and when its connection began. It is sent with the next
+    /// repetition of the unconfirmed ones.
+    Later(Comeback, Instant),
 }
 
 /// A comeback for another process.
@@ -115,7 +94,7 @@ impl ComebackRequest {
 
 /// Where a comeback is from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ComebackSource {
+pub(in crate::goodbye) enum ComebackSource {
     /// The client is connected to this process, so the report cannot have been delayed.
     Here,
     /// Another member, or the new process of an upgrade.
@@ -136,7 +115,7 @@ pub struct PendingRelease {
 }
 
 impl PendingRelease {
-    /// Returns when the holds have ended. Cancel-safe; give it no more than [`RELEASE_TIMEOUT`].
+    /// Returns when the holds have ended. Cancel-safe; give it no more than [`super::RELEASE_TIMEOUT`].
     pub async fn ended(&mut self) {
         while let Some(pending) = self.pending.last_mut() {
             self.recognition |= pending.await.unwrap_or_default();
@@ -151,85 +130,45 @@ impl PendingRelease {
     }
 }
 
-impl fmt::Debug for WillHost {
+impl fmt::Debug for Returns {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WillHost").finish_non_exhaustive()
+        f.debug_struct("Returns").finish_non_exhaustive()
     }
 }
 
-impl fmt::Debug for Wills {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Wills").finish_non_exhaustive()
-    }
-}
-
-impl Wills {
-    /// Starts the thread. When `stop` ends it, all held connections end and brokers publish their
-    /// wills.
-    ///
-    /// # Errors
-    /// The system has no thread or no descriptors.
-    pub fn start(
-        settings: Settings,
-        host: WillHost,
-        stop: CancellationToken,
-    ) -> io::Result<Arc<Self>> {
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
-        let wills = Self::spawn(settings, host, &Tasks::default().on(runtime.handle().clone()));
-        let thread = std::thread::Builder::new().name("tidegate-wills".into());
-        thread.spawn(move || runtime.block_on(stop.cancelled()))?;
-        Ok(wills)
-    }
-
-    /// Starts the tasks on a thread that is there.
-    pub fn spawn(settings: Settings, host: WillHost, tasks: &Tasks) -> Arc<Self> {
-        let (to_members, requests) = mpsc::channel(QUEUED_MAX);
-        let (lookups, waiting) = mpsc::channel(lookup::WAITING_MAX);
-        let wills = Self::new(settings, host, tasks.clone(), to_members, lookups);
-        tasks.spawn(expiry::watch(Arc::clone(&wills)));
-        tasks.spawn(expiry::publish_doubtful(Arc::clone(&wills)));
-        tasks.spawn(members::publish_filters(Arc::clone(&wills)));
-        tasks.spawn(members::send_comebacks(Arc::clone(&wills), requests));
-        let own = Arc::clone(&wills);
-        let scan: Arc<ClientScan> = Arc::new(move |visit| (own.host.scan_clients)(visit));
-        tasks.spawn(lookup::answer_lookups(tasks.clone(), scan, waiting));
-        wills
-    }
-
+impl Returns {
     /// An empty table, without the tasks that watch it.
     pub(super) fn new(
-        settings: Settings,
-        host: WillHost,
         tasks: Tasks,
         to_members: mpsc::Sender<(SocketAddr, HolderMessage)>,
         lookups: mpsc::Sender<ClientLookup>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            settings: ArcSwap::from_pointee(settings),
             state: Mutex::default(),
             has_own: AtomicBool::new(false),
             has_holders: AtomicBool::new(false),
-            is_unreachable: AtomicBool::new(false),
             holders: ArcSwap::default(),
             membership: Membership::default(),
-            host,
             lookups: LookupQueue(lookups),
             tasks,
-            parting: TaskTracker::new(),
-            signals: WillSignals::default(),
+            signals: ReturnSignals::default(),
             to_members,
         })
     }
 
-    /// The current settings.
-    pub fn settings(&self) -> Arc<Settings> {
-        self.settings.load_full()
-    }
-
-    /// Applies the settings of a reload to later closes.
-    pub fn configure(&self, settings: Settings) {
-        self.settings.store(Arc::new(settings));
+    /// Forgets old entries. Sleeps while the table is empty.
+    pub(super) async fn expire_entries(self: Arc<Self>) {
+        loop {
+            let is_empty = self.change(|state| {
+                state.table.expire(now());
+                state.table.is_empty()
+            });
+            if is_empty {
+                self.signals.for_expiry.notified().await;
+            } else {
+                sleep(EXPIRY_INTERVAL).await;
+            }
+        }
     }
 
     /// Applies what the other members report.
@@ -243,15 +182,15 @@ impl Wills {
     }
 
     /// What this member reports: the filter of its keys.
-    pub fn filters(&self) -> KeyFilter {
+    pub fn filter(&self) -> KeyFilter {
         if !self.has_own.load(Relaxed) {
-            return Default::default();
+            return KeyFilter::default();
         }
         self.state.lock().table.key_filter()
     }
 
     /// Changes the table, and informs the tasks that publish its keys.
-    pub(super) fn change<R>(&self, change: impl FnOnce(&mut HoldState) -> R) -> R {
+    pub(in crate::goodbye) fn change<R>(&self, change: impl FnOnce(&mut ReturnState) -> R) -> R {
         let mut state = self.state.lock();
         let before = state.table.version();
         let result = change(&mut state);
@@ -259,50 +198,42 @@ impl Wills {
         self.has_own.store(!state.table.is_empty(), Relaxed);
         drop(state);
         if has_changed {
-            self.signals.for_watch.notify_one();
+            self.signals.for_expiry.notify_one();
             self.signals.for_members.notify_one();
             self.signals.for_successor.notify_one();
         }
         result
     }
 
-    /// A client is about to be closed and held: from now on, its next CONNECT waits for the ticket.
-    /// `connected_at`: when its connection began. `None`: this process holds no wills any more.
-    pub fn expect(
-        self: &Arc<Self>,
+    /// Enters a client whose broker's connection is going to be held. `ending` receives how the hold
+    /// ends. `None`: no client that comes back would find this process.
+    pub(in crate::goodbye) fn expect_held(
+        &self,
         pool: &str,
         client: ClosedClient,
-        connected_at: Option<Instant>,
-    ) -> Option<HoldTicket> {
-        let (sender, ending) = oneshot::channel();
-        let number = self.change(|state| {
-            if self.is_unreachable.load(Relaxed) {
+        connected_at: Instant,
+        ending: oneshot::Sender<HoldEnding>,
+    ) -> Option<EntryNumber> {
+        self.change(|state| {
+            if state.holds.is_unreachable {
                 return None;
             }
-            let number = state.table.add_hold(pool, client, connected_at.map(|began| began..now()));
-            let channels =
-                HoldChannels { ending: Some(sender), waiters: Some(Vec::new()), until: None };
-            state.holds.insert(number, channels);
+            let number = state.table.add_hold(pool, client, Some(connected_at..now()));
+            state.holds.channels.insert(number, HoldChannels::new(ending));
             Some(number)
-        })?;
-        Some(HoldTicket { wills: Arc::clone(self), number, ending, decided: None, outcome: None })
+        })
     }
 
-    /// Whether a close that cannot wait gets a hold now.
-    pub fn admits(&self, pool: &str) -> bool {
-        self.state.lock().table.admits(pool, now())
-    }
-
-    /// The part of their rate that planned closes may use if they can wait. It falls while returns
-    /// are reported too late.
-    pub fn hold_share(&self) -> f64 {
-        self.state.lock().table.share.at(now())
-    }
-
-    /// A client with a kept session is about to be closed, because its broker is being emptied.
-    pub fn expect_session(&self, id: WillKey, endpoint: EndpointId, connected_at: Instant) {
-        let due_at = now() + self.settings.load().hold;
-        self.change(|state| state.table.add_session(id, endpoint, connected_at, due_at));
+    /// A client with a kept session is about to be closed, because its broker is being emptied. It
+    /// has `time` to come back.
+    pub fn expect_session(
+        &self,
+        id: WillKey,
+        endpoint: EndpointId,
+        connected_at: Instant,
+        time: Duration,
+    ) {
+        self.change(|state| state.table.add_session(id, endpoint, connected_at, now() + time));
     }
 
     /// The job with this tag is about to close a client, and wants to know whether it gets in
@@ -353,9 +284,14 @@ impl Wills {
     /// This only ends a hold if the connection's first report was lost. A device that takes a new
     /// client id each time would then have two holds. Its next connection cancels one of them,
     /// and the other will would follow it.
-    fn report_departure(&self, keys: ClientKeys, at: Instant) {
+    pub(in crate::goodbye) fn report_departure(
+        &self,
+        keys: ClientKeys,
+        at: Instant,
+        hold: Duration,
+    ) {
         // A close may wait for its client for as long as a hold lasts afterwards.
-        let oldest_hold = 2 * self.settings.load().hold + lookup::PATIENCE;
+        let oldest_hold = 2 * hold + lookup::PATIENCE;
         let comeback = Comeback { keys, stage: ComebackStage::Accepted }.by_topic();
         let Some(comeback) = comeback.filter(|_| now() < at + oldest_hold) else {
             return;
@@ -373,7 +309,7 @@ impl Wills {
 
     /// Waits for the result of [`Self::report`]. If no hold knew the client id, reports the will's
     /// topic to one holder after the other, because it ends one hold only. Cancel-safe; give it
-    /// no more than [`RELEASE_TIMEOUT`] while a client waits.
+    /// no more than [`super::RELEASE_TIMEOUT`] while a client waits.
     pub async fn complete(&self, release: &mut PendingRelease, comeback: Comeback, at: Instant) {
         release.ended().await;
         let Some(comeback) = comeback.by_topic().filter(|_| !release.recognition.is_known) else {
@@ -406,9 +342,9 @@ impl Wills {
         let comeback = Comeback { keys, stage: ComebackStage::Accepted };
         let mut release = self.report(comeback, at);
         if keys.topic.is_some() {
-            let wills = Arc::clone(self);
+            let returns = Arc::clone(self);
             self.tasks.spawn_to_completion(async move {
-                wills.complete(&mut release, comeback, at).await;
+                returns.complete(&mut release, comeback, at).await;
                 if release.recognition.is_known {
                     on_known();
                 }
@@ -431,7 +367,7 @@ impl Wills {
     }
 
     /// Applies a comeback to the holds of this process and its predecessor.
-    pub(super) fn report_here(
+    pub(in crate::goodbye) fn report_here(
         &self,
         comeback: Comeback,
         at: Instant,
@@ -446,18 +382,13 @@ impl Wills {
             // while the client's next attempt is accepted. Only that of a waiting CONNECT is fresh,
             // unless this process has stalled.
             let is_waiting = comeback.stage == ComebackStage::Connecting;
-            let is_fresh =
-                source == ComebackSource::Here || is_waiting && !state.stall.has_stalled(now());
+            let is_fresh = source == ComebackSource::Here
+                || is_waiting && !state.holds.stall.has_stalled(now());
             let effects = state.table.on_comeback(&comeback, at, is_fresh);
             for (number, ending) in &effects.ending {
-                let Some(hold) = state.holds.get_mut(number) else { continue };
+                let Some(hold) = state.holds.channels.get_mut(number) else { continue };
                 endings.extend(hold.ending.take().map(|sender| (sender, *ending)));
-                if let Some(waiters) = &mut hold.waiters {
-                    let (waiter, ended) = oneshot::channel();
-                    waiters.retain(|waiter| !waiter.is_closed());
-                    waiters.push(waiter);
-                    pending.push(ended);
-                }
+                pending.extend(hold.add_waiter());
             }
             let to_predecessor = effects.concerns_predecessor.then(|| state.to_predecessor.clone());
             (effects, to_predecessor.flatten())
@@ -479,43 +410,32 @@ impl Wills {
     }
 
     /// Ends a hold with the will, unless another member has its client.
-    pub(super) fn doubt(&self, number: EntryNumber) {
-        self.state.lock().doubtful.push((number, now()));
+    pub(in crate::goodbye) fn doubt(&self, number: EntryNumber) {
+        self.state.lock().holds.doubtful.push((number, now()));
         self.signals.doubted.notify_one();
     }
 
     /// Ends a hold. Returns its pool, or `None` if it ends already.
-    pub(super) fn end(&self, number: EntryNumber, ending: HoldEnding) -> Option<Arc<str>> {
+    pub(in crate::goodbye) fn end_hold(
+        &self,
+        number: EntryNumber,
+        ending: HoldEnding,
+    ) -> Option<Arc<str>> {
         let mut state = self.state.lock();
         let pool = state.table.end(number, ending)?;
-        let sender = state.holds.get_mut(&number)?.ending.take()?;
+        let sender = state.holds.channels.get_mut(&number)?.ending.take()?;
         drop(state);
         sender.send(ending).ok().map(|()| pool)
     }
 
     /// No client that comes back would find this process any more. It publishes its wills before
     /// they are back, and holds no others.
-    pub fn stop_holding(&self) {
-        self.is_unreachable.store(true, Relaxed);
+    pub(super) fn stop_holding(&self) {
+        self.state.lock().holds.is_unreachable = true;
         let open: Vec<_> = self.state.lock().table.open_holds().collect();
         for number in open {
-            self.end(number, HoldEnding::Will);
+            self.end_hold(number, HoldEnding::Will);
         }
-    }
-
-    /// Whether a client is connecting whose will a broker's answer would cancel.
-    pub fn awaits_verdict(&self) -> bool {
-        self.state.lock().table.awaits_verdict(now())
-    }
-
-    /// The connections that this process holds, or is about to.
-    pub fn held(&self) -> usize {
-        self.state.lock().holds.len()
-    }
-
-    /// The connections of one pool that this process holds, or is about to.
-    pub fn held_in(&self, pool: &str) -> usize {
-        self.state.lock().table.counts().get(pool).map_or(0, |counts| counts.held)
     }
 
     /// The clients with kept sessions that this process closed to empty this broker, and that are
@@ -527,72 +447,5 @@ impl Wills {
     /// Whether a client that is counted in [`Self::sessions_away`] still has time to come back.
     pub fn awaits_sessions(&self) -> bool {
         self.state.lock().table.awaits_sessions(now())
-    }
-
-    /// For how much longer the will of the client with this login is held here.
-    pub fn held_for(&self, login: WillKey) -> Option<Duration> {
-        let state = self.state.lock();
-        let until = state.holds.get(&state.table.find(login)?)?.until?;
-        Some(until.saturating_duration_since(now()))
-    }
-}
-
-/// A hold's entry in the table. The owner of the broker's connection has the ticket; dropping it
-/// counts the outcome and lets the client's next CONNECT go on.
-#[derive(Debug)]
-pub struct HoldTicket {
-    pub(super) wills: Arc<Wills>,
-    pub(super) number: EntryNumber,
-    ending: oneshot::Receiver<HoldEnding>,
-    decided: Option<HoldEnding>,
-    /// `None`: the client has cancelled its will itself, or another process has the connection.
-    pub outcome: Option<HoldOutcome>,
-}
-
-impl HoldTicket {
-    /// Ready when it is decided how the hold ends.
-    pub fn poll_ending(&mut self, task: &mut Context<'_>) -> Poll<HoldEnding> {
-        if self.decided.is_none()
-            && let Poll::Ready(ending) = Pin::new(&mut self.ending).poll(task)
-        {
-            self.decided = Some(ending.unwrap_or(HoldEnding::Will));
-        }
-        self.decided.map_or(Poll::Pending, Poll::Ready)
-    }
-
-    /// Tells other members that this connection ends. `keys`: those of the holds that it may still
-    /// end.
-    pub fn report_departure(&self, keys: ClientKeys, connected_at: Instant) {
-        self.wills.report_departure(keys, connected_at);
-    }
-
-    /// The client has left: holds its broker's connection for `span`.
-    pub fn hold(mut self, connection: HeldConnection<impl HeldSocket>, span: Duration) {
-        let until = now() + span;
-        let wills = Arc::clone(&self.wills);
-        if let Some(hold) = wills.state.lock().holds.get_mut(&self.number) {
-            hold.until = Some(until);
-        }
-        self.outcome = Some(HoldOutcome::Published);
-        wills.tasks.spawn_to_completion(connection.run(self, until));
-    }
-
-    /// Lets CONNECTs go on although the connection has not ended.
-    pub(super) fn release_waiters(&self) {
-        let mut state = self.wills.state.lock();
-        let waiters = state.holds.get_mut(&self.number).and_then(|hold| hold.waiters.take());
-        drop(state);
-        drop(waiters);
-    }
-}
-
-impl Drop for HoldTicket {
-    fn drop(&mut self) {
-        let channels = self.wills.change(|state| {
-            state.table.finish(self.number, self.outcome, now());
-            state.holds.remove(&self.number)
-        });
-        // Waking the waiters is a system call, so it happens after the lock.
-        drop(channels);
     }
 }

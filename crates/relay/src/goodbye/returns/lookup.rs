@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, sleep_until, timeout};
 
 /// Clients in one query, with up to two keys each.
-pub(super) const CLIENTS_MAX: usize = 512;
+pub(in crate::goodbye) const CLIENTS_MAX: usize = 512;
 
 /// Connections in a reply about them. Client ids come before topics, and the youngest first: a
 /// client that is back came after its close.
@@ -55,7 +55,7 @@ struct ClientSearch {
 /// Lost members are asked, too: after a stall of this process, all seem lost. A member that is
 /// alive or was just lost is asked until [`PATIENCE`] after `due_at`, when the first of the wills
 /// was due, because it may have the client.
-pub(super) async fn find_clients(
+pub(in crate::goodbye) async fn find_clients(
     membership: &Membership,
     clients: Vec<(WillKey, Instant)>,
     due_at: Instant,
@@ -165,7 +165,8 @@ pub fn is_just_lost(member: &Member) -> bool {
     member.state == MemberState::Lost && now() < member.since + PATIENCE
 }
 
-pub(super) type ClientScan = dyn Fn(&mut dyn FnMut(ClientKeys, Duration)) + Send + Sync;
+/// Visits the keys and the age of each connection that a broker has accepted.
+pub(in crate::goodbye) type ClientScan = dyn Fn(&mut dyn FnMut(ClientKeys, Duration)) + Send + Sync;
 
 /// A query of another member.
 #[derive(Debug)]

@@ -1,7 +1,8 @@
-//! Holds on other members: sends them comebacks, and replies to their queries.
+//! The tables of other members: sends them comebacks, and replies to their queries.
 
-use super::Wills;
-use super::handle::{ComebackRequest, ComebackSource, QUEUED_MAX, RELEASE_TIMEOUT};
+use super::Returns;
+use super::handle::{ComebackRequest, ComebackSource, HolderMessage, QUEUED_MAX};
+use super::hold_ends::RELEASE_TIMEOUT;
 use super::request::{AgedComeback, WillRequest, json};
 use futures_util::future::Either;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -26,10 +27,10 @@ const IN_FLIGHT_MAX: usize = 8;
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Has the cluster push the filters when they change.
-pub(super) async fn publish_filters(wills: Arc<Wills>) {
+pub(super) async fn publish_filters(returns: Arc<Returns>) {
     loop {
-        wills.signals.for_members.notified().await;
-        if let Some(cluster) = wills.membership.cluster() {
+        returns.signals.for_members.notified().await;
+        if let Some(cluster) = returns.membership.cluster() {
             tokio::select! {
                 biased;
                 () = cluster.notify_change() => {}
@@ -42,30 +43,21 @@ pub(super) async fn publish_filters(wills: Arc<Wills>) {
 /// A comeback, and when its connection began.
 type Report = (Comeback, Instant);
 
-/// A comeback for another member.
-#[derive(Debug)]
-pub(super) enum HolderMessage {
-    Now(ComebackRequest),
-    /// A comeback that is not urgent, and when its connection began. It is sent with the next
-    /// repetition of the unconfirmed ones.
-    Later(Comeback, Instant),
-}
-
 /// Passes each request to the task of its holder, so that a silent holder delays no client of
 /// another.
 pub(super) async fn send_comebacks(
-    wills: Arc<Wills>,
+    returns: Arc<Returns>,
     mut requests: mpsc::Receiver<(SocketAddr, HolderMessage)>,
 ) {
     let mut queues = HashMap::new();
     while let Some((addr, request)) = requests.recv().await {
         if !queues.contains_key(&addr) {
-            let holders = wills.holders.load();
+            let holders = returns.holders.load();
             queues.retain(|addr, _| holders.iter().any(|holder| holder.addr == *addr));
         }
         let queue = queues.entry(addr).or_insert_with(|| {
             let (queue, requests) = mpsc::channel(QUEUED_MAX);
-            wills.tasks.spawn(send_to_holder(Arc::clone(&wills), addr, requests));
+            returns.tasks.spawn(send_to_holder(Arc::clone(&returns), addr, requests));
             queue
         });
         // A full queue drops the comeback, so that one slow holder blocks no other. The holder asks
@@ -77,14 +69,14 @@ pub(super) async fn send_comebacks(
 /// Sends one member its comebacks. Those that it does not confirm are repeated until it does, or
 /// has no hold for them any more.
 async fn send_to_holder(
-    wills: Arc<Wills>,
+    returns: Arc<Returns>,
     addr: SocketAddr,
     mut requests: mpsc::Receiver<HolderMessage>,
 ) {
     let (mut in_flight, mut unconfirmed) = (FuturesUnordered::new(), Vec::<Report>::new());
     let mut repeat = interval(REPEAT_INTERVAL);
     repeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let holder = || wills.holders.load().iter().find(|holder| holder.addr == addr).cloned();
+    let holder = || returns.holders.load().iter().find(|holder| holder.addr == addr).cloned();
     loop {
         let (mut messages, has_room) = (Vec::new(), in_flight.len() < IN_FLIGHT_MAX);
         tokio::select! {
@@ -100,7 +92,7 @@ async fn send_to_holder(
             _ = repeat.tick(), if has_room && !unconfirmed.is_empty() => {
                 let reports = std::mem::take(&mut unconfirmed);
                 if let Some(holder) = holder() {
-                    in_flight.push(Either::Left(send_again(Arc::clone(&wills), holder, reports)));
+                    in_flight.push(Either::Left(send_again(Arc::clone(&returns), holder, reports)));
                 }
             }
             count = requests.recv_many(&mut messages, BATCH_MAX), if has_room => {
@@ -116,7 +108,7 @@ async fn send_to_holder(
                 }
                 unconfirmed.truncate(QUEUED_MAX);
                 if let Some(holder) = holder().filter(|_| !batch.is_empty()) {
-                    in_flight.push(Either::Right(send_batch(Arc::clone(&wills), holder, batch)));
+                    in_flight.push(Either::Right(send_batch(Arc::clone(&returns), holder, batch)));
                 }
             }
         }
@@ -126,13 +118,13 @@ async fn send_to_holder(
 /// Sends unconfirmed comebacks again, if they still concern the holder. Returns those that it has
 /// not confirmed.
 async fn send_again(
-    wills: Arc<Wills>,
+    returns: Arc<Returns>,
     holder: WillHolder,
     mut reports: Vec<Report>,
 ) -> Vec<Report> {
     reports.retain(|(comeback, _)| holder.is_concerned(comeback));
     while !reports.is_empty()
-        && let Some(cluster) = wills.membership.ready_within(RELEASE_TIMEOUT).await
+        && let Some(cluster) = returns.membership.ready_within(RELEASE_TIMEOUT).await
     {
         let rest = reports.len().saturating_sub(BATCH_MAX);
         if query(&cluster, &holder, &reports[rest..]).await.is_none() {
@@ -147,12 +139,12 @@ async fn send_again(
 /// comebacks that the holder has not confirmed. No client waits for a holder that is known to be
 /// silent.
 async fn send_batch(
-    wills: Arc<Wills>,
+    returns: Arc<Returns>,
     holder: WillHolder,
     mut requests: Vec<ComebackRequest>,
 ) -> Vec<Report> {
     let patience = if holder.is_responsive { RELEASE_TIMEOUT } else { Duration::ZERO };
-    let cluster = wills.membership.ready_within(patience).await;
+    let cluster = returns.membership.ready_within(patience).await;
     requests.retain(|request| !request.is_outdated());
     let reports: Vec<_> = requests.iter().map(|request| (request.comeback, request.at)).collect();
     let Some(cluster) = cluster.filter(|_| holder.is_responsive && !reports.is_empty()) else {
@@ -183,15 +175,15 @@ async fn query(
     Some(serde_json::from_str(&reply.text).unwrap_or_default())
 }
 
-impl Wills {
+impl Returns {
     /// Replies to another member's query. Returns it if it is not about wills.
     pub fn serve(self: &Arc<Self>, inquiry: Inquiry) -> Option<Inquiry> {
         let Some(request) = WillRequest::decode(&inquiry.text) else {
             return Some(inquiry);
         };
-        let wills = Arc::clone(self);
+        let returns = Arc::clone(self);
         self.tasks.spawn_to_completion(async move {
-            if let Some(reply) = wills.execute(request).await {
+            if let Some(reply) = returns.execute(request).await {
                 inquiry.reply(reply).await;
             }
         });

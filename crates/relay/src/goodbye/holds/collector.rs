@@ -1,6 +1,6 @@
 //! The metrics of held wills.
 
-use super::Wills;
+use super::Holds;
 use std::fmt;
 use std::sync::Arc;
 use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
@@ -12,8 +12,8 @@ pub struct WillCollector(Vec<(Arc<str>, WillCounts)>);
 
 impl WillCollector {
     /// For the pools with these names.
-    pub fn new<'a>(wills: &Wills, pools: impl Iterator<Item = &'a str>) -> Self {
-        let counts = wills.state.lock().table.counts().clone();
+    pub fn new<'a>(holds: &Holds, pools: impl Iterator<Item = &'a str>) -> Self {
+        let counts = holds.returns.state.lock().table.counts().clone();
         let of_pool = |pool: &str| (pool.into(), counts.get(pool).copied().unwrap_or_default());
         Self(pools.map(of_pool).collect())
     }

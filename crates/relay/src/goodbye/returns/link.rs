@@ -1,11 +1,11 @@
-//! Holds in the old process of an upgrade. They stay there, and the new process stands in for them:
+//! The entries of the old process of an upgrade. They stay there, and the new process stands in:
 //! it has their keys in its table, and passes on the comebacks that concern them. So neither a
 //! cluster nor a way through the firewall to the old process is needed.
 //!
 //! The link is a socket pair with lines of JSON. The new process attaches one end to the first
-//! message of the hand-over, where earlier releases ignore it.
+//! message of the hand-over.
 
-use super::Wills;
+use super::Returns;
 use super::handle::{ComebackRequest, QUEUED_MAX};
 use super::request::AgedComeback;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -58,7 +58,7 @@ impl LinkSocket for tokio::io::DuplexStream {
 /// The old process's end of the link. Dropping it ends the link.
 #[derive(Debug)]
 pub struct SuccessorLink {
-    wills: Arc<Wills>,
+    returns: Arc<Returns>,
     /// Ends the task, which cancels it when it ends by itself.
     end: CancellationToken,
 }
@@ -68,9 +68,9 @@ impl SuccessorLink {
     /// find this process.
     pub async fn run(self) {
         self.end.cancelled().await;
-        let cluster = self.wills.membership.cluster();
+        let cluster = self.returns.membership.cluster();
         if cluster.is_none_or(|cluster| cluster.view().borrow().is_alone()) {
-            self.wills.stop_holding();
+            self.returns.stop_holding();
         }
     }
 }
@@ -78,23 +78,23 @@ impl SuccessorLink {
 impl Drop for SuccessorLink {
     fn drop(&mut self) {
         self.end.cancel();
-        self.wills.state.lock().table.record_changes(false);
+        self.returns.state.lock().table.record_changes(false);
     }
 }
 
-impl Wills {
+impl Returns {
     /// Lets a new process stand in for the holds of this one.
     pub fn link_successor(self: &Arc<Self>, socket: impl LinkSocket) -> SuccessorLink {
         self.state.lock().table.record_changes(true);
-        let wills = Arc::clone(self);
+        let returns = Arc::clone(self);
         let tasks = self.tasks.group();
         let guard = tasks.end.clone().drop_guard();
         tasks.spawn(async move {
             // Any error means that the other process has ended.
-            drop(serve_successor(&wills, socket).await);
+            drop(serve_successor(&returns, socket).await);
             drop(guard);
         });
-        SuccessorLink { wills: Arc::clone(self), end: tasks.end }
+        SuccessorLink { returns: Arc::clone(self), end: tasks.end }
     }
 
     /// Stands in for the holds of the old process, until it ends. The result is ready when their
@@ -154,19 +154,19 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), message: impl Serialize) -
     writer.write_all(&line).await
 }
 
-async fn serve_successor(wills: &Wills, socket: impl LinkSocket) -> io::Result<()> {
+async fn serve_successor(returns: &Returns, socket: impl LinkSocket) -> io::Result<()> {
     let (mut lines, mut writer) = open(socket)?;
     let mut releases = FuturesUnordered::new();
-    wills.signals.for_successor.notify_one();
+    returns.signals.for_successor.notify_one();
     loop {
         let message = tokio::select! {
             biased;
-            () = wills.signals.for_successor.notified() => LinkMessage::Keys(wills.state.lock().table.take_changes()),
+            () = returns.signals.for_successor.notified() => LinkMessage::Keys(returns.state.lock().table.take_changes()),
             Some(ended) = releases.next() => ended,
             received = receive::<(u64, AgedComeback)>(&mut lines) => {
                 let (number, comeback) = received?;
                 releases.push(async move {
-                    LinkMessage::Ended(number, wills.receive(vec![comeback]).await.pop().unwrap_or_default())
+                    LinkMessage::Ended(number, returns.receive(vec![comeback]).await.pop().unwrap_or_default())
                 });
                 continue;
             }
@@ -176,13 +176,13 @@ async fn serve_successor(wills: &Wills, socket: impl LinkSocket) -> io::Result<(
 }
 
 async fn follow_predecessor(
-    wills: Arc<Wills>,
+    returns: Arc<Returns>,
     socket: impl LinkSocket,
     mut requests: mpsc::Receiver<ComebackRequest>,
     synced: oneshot::Sender<()>,
 ) {
     let Ok((mut lines, mut writer)) = open(socket) else {
-        return wills.unlink_predecessor();
+        return returns.unlink_predecessor();
     };
     let (waiting, mut entries, mut synced) =
         (Mutex::new(HashMap::new()), HashMap::new(), Some(synced));
@@ -205,7 +205,7 @@ async fn follow_predecessor(
             match message {
                 LinkMessage::Keys(changes) => {
                     for change in changes {
-                        wills.apply_change(change, &mut entries);
+                        returns.apply_change(change, &mut entries);
                     }
                     drop(synced.take());
                 }
@@ -221,8 +221,8 @@ async fn follow_predecessor(
         _ = write => {}
         () = read => {}
     }
-    wills.unlink_predecessor();
+    returns.unlink_predecessor();
     for own in entries.into_values() {
-        wills.change(|state| state.table.finish(own, None, now()));
+        returns.change(|state| state.table.finish(own, None, now()));
     }
 }
