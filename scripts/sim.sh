@@ -9,7 +9,7 @@
 #          TIDEGATE_SIM_SKIP leaves out the tests that have its value in their names.
 #
 # The usual SEEDS and FILTER for whole instances:
-#   2000 generated      tiers, fleets, orders and faults
+#   2000 generated      tiers, fleets, orders and faults, with holds and with the defaults
 #   2000 no_conduct     faulty brokers and fleets, beside plain proxies
 #   2000 no_failover    pools with backups, affinity and a fallback; a refactoring must keep its digest
 #   2000 no_incident    EMQX's splits, joins and evacuations, with and without the routing probe

@@ -41,6 +41,9 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// All pools, sorted by name.
     fn pools(&self) -> Vec<PoolView>;
 
+    /// Whether `goodbye.hold` is set.
+    fn holds_wills(&self) -> bool;
+
     /// All known members; without a cluster this instance alone.
     fn members(&self) -> MembersView;
 

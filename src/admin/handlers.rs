@@ -136,7 +136,10 @@ pub(super) async fn respond(
         Route::Status => {
             json(StatusCode::OK, &StatusView { may_write: admitted.may_write, ..backend.status() })
         }
-        Route::Pools => json(StatusCode::OK, &json!(PoolsView { pools: backend.pools() })),
+        Route::Pools => {
+            let holds_wills = Some(backend.holds_wills());
+            json(StatusCode::OK, &json!(PoolsView { pools: backend.pools(), holds_wills }))
+        }
         Route::Pool(name) => pool(backend, &name),
         Route::Members => json(StatusCode::OK, &json!(backend.members())),
         Route::LevelInstances => reconnects::level_instances(backend, request, peer).await,

@@ -3,11 +3,11 @@
 use super::absent::require_all;
 use super::api_client::Client;
 use super::argument::{ArgumentError, span_of, start_of};
+use super::closing_notes::warn_of_rate;
 use super::output::{
     PrintedEvents, busiest_table, client_reports, clients_table, event_lines, kick_lines,
     member_notes,
 };
-use super::rate::warn_of_wills;
 use super::remote::{AdminArgs, WideArgs, terminal_safe};
 use super::{print_line, try_print_line};
 use anyhow::bail;
@@ -241,7 +241,7 @@ pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {
             );
         }
     }
-    warn_of_wills(&client, args.rate, |_| true);
+    warn_of_rate(&client, args.rate, |_| true);
     let response = client.kick(selector, args.id, args.rate)?;
     admin.show(&response, kick_lines)?;
     require_all(&client, &response.view()?.members)?;

@@ -2,13 +2,13 @@
 
 use super::absent::require_all;
 use super::api_client::{ApiResponse, Client};
+use super::closing_notes::{note_wills, warn_of_rate};
 use super::eprint_line;
 use super::output::{
     affinity_line, instance_level_lines, kick_lines, left_out_lines, level_line, plain,
     reassigned_line, span,
 };
 use super::print_line;
-use super::rate::warn_of_wills;
 use super::remote::{AdminArgs, terminal_safe};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -68,7 +68,7 @@ pub(super) struct LevelArgs {
 pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
     let client = admin.client()?;
-    warn_of_wills(&client, args.rate, |pool| {
+    warn_of_rate(&client, args.rate, |pool| {
         args.rules || args.pool.as_ref().is_none_or(|name| *name == pool.name)
     });
     if args.instances {
@@ -141,6 +141,9 @@ fn level_instances(client: &Client, args: &LevelArgs, admin: &AdminArgs) -> anyh
             let name = plain(&member.id);
             eprint_line(&format!("warning: {name} takes no clients now, and is left out"));
         }
+    }
+    if view.connections > 0 && !args.dry_run {
+        note_wills(client);
     }
     let asked = view.members.into_iter().filter(|_| view.connections > 0 && !args.dry_run);
     let answers = asked.map(|load| MemberCountView {
@@ -274,6 +277,9 @@ fn failure_of(jobs: &[JobView]) -> Option<String> {
 
 /// Fails if a member was not reached. A dry run announces that.
 fn conclude(client: &Client, answers: &[MemberCountView], is_dry_run: bool) -> anyhow::Result<()> {
+    if answers.iter().any(|member| member.connections > 0) {
+        note_wills(client);
+    }
     match require_all(client, answers) {
         Err(error) if is_dry_run => {
             eprint_line(&format!("warning: the run would fail: {error}"));

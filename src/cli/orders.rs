@@ -3,8 +3,8 @@
 use super::absent::require_delivery;
 use super::api_client::ApiResponse;
 use super::argument::{ArgumentError, span_of};
+use super::closing_notes::{note_wills, warn_of_rate};
 use super::output::{drain_lines, empty_lines};
-use super::rate::warn_of_wills;
 use super::remote::AdminArgs;
 use super::wait::wait;
 use anyhow::Context as _;
@@ -128,10 +128,13 @@ pub(super) fn empty(args: &EmptyArgs, global: &AdminArgs) -> anyhow::Result<()> 
     let response = client.empty(&order, args.rate)?;
     admin.show(&response, empty_lines)?;
     let emptied = response.view()?;
-    warn_of_wills(&client, args.rate, |pool| {
+    warn_of_rate(&client, args.rate, |pool| {
         let mut brokers = pool.endpoints.iter().filter(|broker| broker.drain);
         brokers.any(|broker| emptied.all_addresses().any(|address| *address == broker.address))
     });
+    if emptied.members.iter().any(|member| member.connections > 0) {
+        note_wills(&client);
+    }
     let again = || client.empty(&order, args.rate)?.view();
     wait(&admin, &emptied, args.timeout, Some(&again))
 }

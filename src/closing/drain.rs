@@ -21,7 +21,7 @@ impl Closer {
             // The clients have nowhere to go, so a slower stop would only delay the restart.
             return self.close_all(JobCause::Drain, stop.pace(now()), AdmissionRule::Ignore);
         }
-        let time = time_for_admission(stop.time);
+        let time = time_for_admission(stop.time, stop.hold);
         self.check_time(JobCause::Drain, time);
         self.close_all(JobCause::Drain, stop.pace(now()), AdmissionRule::FinishBy(now() + time))
     }
@@ -35,6 +35,9 @@ impl Closer {
 
     /// The check visits all connections, so it runs on the closer's thread.
     fn check_time(self: &Arc<Self>, cause: JobCause, time: Duration) {
+        if !self.goodbyes.holds_wills() {
+            return;
+        }
         let closer = Arc::clone(self);
         self.tasks.spawn(async move { closer.warn_of_wills(cause, time) });
     }

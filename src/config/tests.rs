@@ -139,11 +139,15 @@ fn long_chains_of_fallbacks_and_many_records_are_one_mistake() {
 fn the_last_harmless_value_gives_no_warning_and_the_next_gives_one() {
     let join = "listeners[0].join_timeout";
     let fallback = "pools.q.endpoints = ['127.0.0.12:1883']; pool.fallback = 'q'";
-    let evacuating = "pool.empty_evacuating_after = '5s'; pool.health";
+    let evacuating = "goodbye.hold = '30s'; pool.empty_evacuating_after = '5s'; pool.health";
     for (keys, path) in [
         ("drain = { delay = '3s', grace = '7s', timeout = '<10001|10000>ms' }", "drain.timeout"),
         ("dns.retry = '<60|61>s'", "dns.retry"),
-        ("limits.handshakes_max = <16|17>", "limits.handshakes_max"),
+        ("goodbye.hold = '<1|0>s'; goodbye.except = [{ client_id = 'a' }]", "goodbye.except"),
+        (
+            "goodbye.hold = '<1|0>s'; pool.empty_evacuating_after = '5s'; pool.health.probe = 'http'",
+            "pools.p.empty_evacuating_after",
+        ),
         ("limits.max_connections = <499|500>", "limits.max_connections"),
         (
             "limits.max_connections = 9; listener.max_connections = <9|10>",
@@ -225,19 +229,15 @@ fn the_http_check_has_the_timing_of_haproxy_unless_the_file_has_another() {
 }
 
 #[test]
-fn connack_timeout_is_off_unless_a_time_is_written_that_was_not_the_default() {
-    for (written, seconds, shown, is_warned) in [
-        ("off", None, "off", false),
-        ("4s", Some(4), "4s", false),
-        ("5s", None, "off", true),
-        ("5000ms", None, "off", true),
-        ("6s", Some(6), "6s", false),
-    ] {
+fn connack_timeout_means_what_is_written() {
+    for (written, seconds, shown) in
+        [("off", None, "off"), ("5s", Some(5), "5s"), ("5000ms", Some(5), "5s")]
+    {
         let loaded = load(&format!("pool.connack_timeout = '{written}'")).unwrap();
         let pool = &loaded.config.pools[0];
         assert_eq!(pool.pool.connack_timeout, seconds.map(Duration::from_secs), "{written}");
         assert_eq!(pool.shown["connack_timeout"], shown);
-        assert_eq!(paths(&loaded.warnings) == ["pools.p.connack_timeout"], is_warned, "{written}");
+        assert_eq!(loaded.warnings, [], "{written}");
     }
     let mistakes = load("pool.connack_timeout = 'never'").unwrap_err().mistakes;
     assert!(mistakes[0].message.ends_with("\"off\", or 10ms to 1m"), "{mistakes:?}");

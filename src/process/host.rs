@@ -185,10 +185,16 @@ fn stop_in_order(config: &Config) -> HostFinding {
         time: drain.timeout.saturating_sub(drain.delay + drain.grace),
         hold: config.goodbye.hold,
     };
-    let description = format!(
-        "a stop gives {} clients a whole goodbye.hold to come back; more need a longer drain.timeout",
-        stop.connections_in_order()
-    );
+    let clients = stop.connections_in_order();
+    let description = if stop.hold.is_zero() {
+        format!(
+            "a stop closes {clients} clients at its usual rate; more need a longer drain.timeout"
+        )
+    } else {
+        format!(
+            "a stop gives {clients} clients a whole goodbye.hold to come back; more need a longer drain.timeout"
+        )
+    };
     HostFinding { description, advice: None }
 }
 

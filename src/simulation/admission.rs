@@ -1,4 +1,4 @@
-//! Tests: planned closes in a pool with `admission`. All devices have wills, and come back within
+//! Tests: planned closes in a pool with `admission`. All devices have held wills, and come back within
 //! five seconds.
 
 use super::devices::Device;
@@ -14,7 +14,7 @@ const FIXED: &str = "admission.connects_per_second = 20";
 const ADAPTIVE: &str = "admission = { connects_per_second = 200, mode = 'adaptive' }";
 
 fn setup(pool_settings: &str) -> Setup {
-    Setup { pool_settings: pool_settings.to_owned(), ..Setup::new(1, 3, 3) }
+    Setup { pool_settings: pool_settings.to_owned(), ..Setup::new(1, 3, 3) }.holding()
 }
 
 /// Eight a second, which no budget notices.
@@ -40,9 +40,9 @@ async fn fill_first_broker(world: &Arc<World>, count: u32, instance: Option<usiz
 async fn assert_harmless(world: &World, closed: usize, within: Ms) {
     assert!(world.settle(within).await, "{} closed in {within} ms", world.closed());
     assert_eq!(world.closed(), closed);
-    let links = world.brokers.lock().links.clone();
-    assert_eq!(links.iter().filter(|link| link.will_at.is_some()).count(), 0, "wills");
-    assert_eq!(world.attempts.load(Relaxed) as usize, links.len(), "no client is refused");
+    world.assert_all_wills_held();
+    let links = world.brokers.lock().links.len();
+    assert_eq!(world.attempts.load(Relaxed) as usize, links, "no client is refused");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_stop_uses_its_time_to_get_all_clients_admitted() {
     for admission in [FIXED, ADAPTIVE] {
         // That leaves 15 s for the closes, so they need the whole of the fixed budget.
         let settings = "drain.timeout = '32s'".to_owned();
-        Setup { settings, ..setup(admission) }.run(move |world| async move {
+        Setup { settings, ..setup(admission) }.holding().run(move |world| async move {
             fill_first_broker(&world, 300, Some(0)).await;
             world.stop(0).await;
             assert_harmless(&world, 300, 1000).await;
@@ -128,13 +128,13 @@ fn an_evacuation_keeps_its_rate_while_denied_devices_fill_the_queue() {
             Incident::Evacuation { node: 0, at: now_ms(), leaves_dns_at: None };
         assert!(world.wait_until(30_000, || world.closed() == 300).await, "{}", world.closed());
         sleep_ms(40_000).await;
-        assert!(world.brokers.lock().links.iter().all(|link| link.will_at.is_none()));
+        world.assert_all_wills_held();
     });
 }
 
 #[test]
 fn the_clients_of_a_dead_host_do_not_wait_for_the_budget() {
-    setup(FIXED).run(|world| async move {
+    setup(FIXED).closing_on_down().run(|world| async move {
         fill_first_broker(&world, 400, None).await;
         world.brokers.lock().down.insert(0);
         world.brokers.lock().silent_hosts.insert(0, now_ms());

@@ -48,12 +48,17 @@ struct Scenario {
 }
 
 impl Scenario {
+    /// A scenario with holds, and with old processes that close their clients.
     fn generate(seed: u64) -> Self {
+        Self::generate_with(seed, "goodbye.hold = '4s'\ninstance.handover_drain = '4s'")
+    }
+
+    fn generate_with(seed: u64, closing: &str) -> Self {
         let rng = &mut Rng::with_seed(seed);
         let instances = if rng.u8(..8) == 0 { rng.usize(6..=10) } else { rng.usize(2..=4) };
         let brokers = if rng.u8(..40) == 0 { rng.usize(100..=200) } else { rng.usize(2..=6) };
         let settings = format!(
-            "goodbye.hold = '4s'\ninstance.handover_drain = '4s'\ndrain = {{ delay = '1s', grace = '0s', timeout = '12s', rate = {} }}",
+            "{closing}\ndrain = {{ delay = '1s', grace = '0s', timeout = '12s', rate = {} }}",
             [10, 40, 200][rng.usize(..3)]
         );
         let setup = Setup {
@@ -305,6 +310,22 @@ fn no_promise_is_broken() {
     for state in rare.iter().filter(|_| seeds.range().count() as u64 >= SEEDS) {
         assert!(reached.contains_key(state), "no seed has reached {state:?}");
     }
+}
+
+#[test]
+fn without_holds_each_will_comes_at_once_and_all_other_promises_are_kept() {
+    let seeds = Seeds::of("without_holds", SEEDS);
+    let mut failed = BTreeSet::new();
+    for (seed, verdict) in seeds.play(|seed| Scenario::generate_with(seed, "").play().0) {
+        let mut findings = verdict.0.keys();
+        let has_held =
+            findings.any(|one| (Finding::Released..=Finding::EndedByMessage).contains(one));
+        if has_held || !verdict.broken().is_empty() {
+            println!("seed {seed}: {:?}\n{verdict:#?}\n", Scenario::generate_with(seed, ""));
+            failed.insert(seed);
+        }
+    }
+    seeds.assert_no_new_failure(&failed);
 }
 
 #[test]

@@ -143,7 +143,7 @@ fn levelling_stops_on_all_members_when_clients_with_wills_stay_away() {
 #[test]
 fn readers_keep_no_order_and_no_return_from_another_member() {
     // On this machine, a look at 200 clients takes as long as one at 8000 on an idle one.
-    Setup { slowness: 40.0, ..Setup::new(46, 2, 2) }.run(|world| async move {
+    Setup { slowness: 40.0, ..Setup::new(46, 2, 2) }.holding().run(|world| async move {
         populate(
             &world,
             |id| Device { absence: Some((0, 5)), ..Device::with_will(id) },
@@ -159,7 +159,7 @@ fn readers_keep_no_order_and_no_return_from_another_member() {
             assert_eq!(body["connections"], 1, "{body}");
         }
         assert!(world.settle(10_000).await);
-        assert!(world.brokers.lock().links.iter().all(|link| link.will_at.is_none()));
+        world.assert_all_wills_held();
     });
 }
 
@@ -178,7 +178,7 @@ fn a_silent_member_is_remembered_with_the_brokers_that_it_used() {
 #[test]
 fn a_broker_that_is_down_keeps_its_clients_until_its_host_has_been_silent_for_the_grace() {
     let settings = "drain.rate = 50".to_owned();
-    Setup { settings, ..Setup::new(5, 3, 2) }.run(|world| async move {
+    Setup { settings, ..Setup::new(5, 3, 2) }.closing_on_down().run(|world| async move {
         populate(&world, |id| Device { absence: None, ..Device::plain(id) }, &[100; 3], 1).await;
         let set_silent = |is_silent: bool| {
             world.brokers.lock().silent_hosts =
@@ -196,5 +196,15 @@ fn a_broker_that_is_down_keeps_its_clients_until_its_host_has_been_silent_for_th
         let closed = closed_within(&world, 2000).await;
         assert!((90..=110).contains(&closed), "{closed} at the tier's rate of 50 a second");
         assert!(world.wait_until(5000, || world.closed() == 300).await);
+    });
+}
+
+#[test]
+fn by_default_a_broker_keeps_its_clients_however_long_its_host_is_silent() {
+    Setup::new(5, 3, 2).run(|world| async move {
+        populate(&world, Device::with_will, &[100; 3], 1).await;
+        world.brokers.lock().down.insert(0);
+        world.brokers.lock().silent_hosts.insert(0, now_ms());
+        assert_eq!(closed_within(&world, 120_000).await, 0);
     });
 }

@@ -1,6 +1,6 @@
 //! Several instances in one process, on a virtual clock. A seed replays exactly.
 //!
-//! Gossip, `pool`, the search for a broker, `closing`, `wills`, `running`, the registry of
+//! Gossip, `pool`, the search for a broker, `closing`, `goodbye`, `running`, the registry of
 //! connections and the routes of the admin API run as they ship. Threads, datagrams, probes and
 //! sockets are replaced at their seams. The workers' event loop and chitchat stay outside.
 //!

@@ -72,7 +72,7 @@ impl Scenario {
 
     /// Returns how many devices are still on the broker when EMQX would close them.
     fn play(self) -> usize {
-        self.setup.clone().run(async move |world| {
+        self.setup.clone().closing_on_down().run(async move |world| {
             let fleet: Vec<_> = (0..DEVICES).map(|id| (self.device(id), None)).collect();
             world.populate(fleet, 1).await;
             sleep_ms(BEGIN - now_ms()).await;

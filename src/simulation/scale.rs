@@ -1,4 +1,4 @@
-//! Tests: large fleets with the default settings. The large ones take minutes and need
+//! Tests: large fleets with holds, which cost the most. The large ones take minutes and need
 //! optimisations, so only `scripts/sim.sh` runs them.
 
 use super::devices::Device;
@@ -119,7 +119,7 @@ fn fleet(clients: u32) -> impl Iterator<Item = (Device, Option<usize>)> {
 }
 
 fn play_all_events(clients: u32, instances: usize) {
-    Setup::new(1, instances, BROKERS).run(move |world| async move {
+    Setup::new(1, instances, BROKERS).holding().run(move |world| async move {
         println!("{clients} clients on {instances} instances");
         let mut meter = Meter::start(&world);
         world.populate(fleet(clients), 50).await;
@@ -186,27 +186,30 @@ fn million_on_20() {
 #[test]
 #[ignore = "long: the release gate runs it"]
 fn starved_tier() {
-    Setup { slowness: 25.0, workers: 1, ..Setup::new(1, 12, BROKERS) }.run(|world| async move {
-        let device = |id| (Device { absence: Some((1000, 2000)), ..Device::with_will(id) }, None);
-        world.populate((0..96_000).map(device), 2).await;
-        let mut meter = Meter::start(&world);
-        world.order_for(0, "empty").await;
-        meter.report("empty").await;
-        world.order_for(0, "undrain").await;
-        world.wait_until(10_000, || world.is_whole()).await;
-        world.order(0, &format!("pools/{POOL}/level")).await.unwrap();
-        meter.report("level").await;
-        world.stop(1).await;
-        meter.report("stop").await;
-        assert_first_three_guarantees(judge(&world));
-    });
+    Setup { slowness: 25.0, workers: 1, ..Setup::new(1, 12, BROKERS) }.holding().run(
+        |world| async move {
+            let device =
+                |id| (Device { absence: Some((1000, 2000)), ..Device::with_will(id) }, None);
+            world.populate((0..96_000).map(device), 2).await;
+            let mut meter = Meter::start(&world);
+            world.order_for(0, "empty").await;
+            meter.report("empty").await;
+            world.order_for(0, "undrain").await;
+            world.wait_until(10_000, || world.is_whole()).await;
+            world.order(0, &format!("pools/{POOL}/level")).await.unwrap();
+            meter.report("level").await;
+            world.stop(1).await;
+            meter.report("stop").await;
+            assert_first_three_guarantees(judge(&world));
+        },
+    );
 }
 
 /// The proportion of 500 000 clients to the default rate.
 #[test]
 fn a_stop_that_would_miss_its_deadline_is_spread_and_holds_all_wills() {
     let settings = "drain.rate = 1".to_owned();
-    Setup { settings, ..Setup::new(1, 2, 2) }.run(|world| async move {
+    Setup { settings, ..Setup::new(1, 2, 2) }.holding().run(|world| async move {
         world.populate((0..1000).map(|id| (Device::with_will(id), Some(0))), 50).await;
         let mut meter = Meter::start(&world);
         world.stop(0).await;

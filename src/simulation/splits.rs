@@ -131,7 +131,10 @@ impl Scenario {
         } else {
             "health.probe = 'http'".to_owned()
         };
-        Setup { seed: self.setup.seed ^ play << 40, pool_settings, ..self.setup.clone() }
+        let setup =
+            Setup { seed: self.setup.seed ^ play << 40, pool_settings, ..self.setup.clone() };
+        // `empty_evacuating_after` is meant for holds.
+        if has_features { setup.holding() } else { setup }
     }
 
     fn play(&self, has_features: bool, play: u64) -> Outcome {

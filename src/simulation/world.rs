@@ -82,6 +82,16 @@ impl Setup {
         }
     }
 
+    /// This setup with holds of 30 s.
+    pub(super) fn holding(self) -> Self {
+        Self { settings: format!("goodbye.hold = '30s'\n{}", self.settings), ..self }
+    }
+
+    /// This setup with a pool that closes the connections of a dead host.
+    pub(super) fn closing_on_down(self) -> Self {
+        Self { pool_settings: format!("on_down = 'close'\n{}", self.pool_settings), ..self }
+    }
+
     /// Starts the instances, waits until they know each other, and runs the test.
     pub(super) fn run<F>(self, test: impl FnOnce(Arc<World>) -> F + Send + 'static) -> F::Output
     where
@@ -319,6 +329,13 @@ impl World {
             }
         }
         assert!(self.wait_until(60_000, || self.away.load(Relaxed) == 0).await, "all get in");
+    }
+
+    /// Asserts that holds have taken place, and have kept all wills from being published.
+    pub(super) fn assert_all_wills_held(&self) {
+        let links = &self.brokers.lock().links;
+        assert!(links.iter().any(|link| link.was_held), "no will was held");
+        assert_eq!(links.iter().filter(|link| link.will_at.is_some()).count(), 0, "wills");
     }
 
     // Processes.

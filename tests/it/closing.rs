@@ -227,8 +227,12 @@ async fn the_members_share_the_rate_for_a_broker_that_is_down() {
     });
     let health =
         "health = { probe = \"tcp\", interval = \"100ms\", fast_interval = \"100ms\", fall = 1 }";
-    let tier =
-        start(3, [address, other.addr()], &format!("on_down_grace = \"0s\"\n{health}")).await;
+    let tier = start(
+        3,
+        [address, other.addr()],
+        &format!("on_down = \"close\"\non_down_grace = \"0s\"\n{health}"),
+    )
+    .await;
     let mut fleet = Fleet::default();
     for index in 0..3 {
         fleet.join(&tier.dialer(index), &format!("m{index}"), 15).await;

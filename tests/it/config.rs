@@ -253,13 +253,11 @@ fn the_reference_names_every_key_that_the_code_knows() {
 }
 
 #[test]
-fn a_written_preface_timeout_applies_to_the_handshake_as_released_and_check_says_so() {
-    for (preface, handshake, expected, is_noted) in [
-        ("", "", [30, 30], false),
-        ("preface_timeout = '30s'", "", [30, 30], false),
-        ("preface_timeout = '10s'", "", [10, 30], false),
-        ("preface_timeout = '20s'", "", [20, 20], true),
-        ("preface_timeout = '20s'", "tls.handshake_timeout = '30s'", [20, 30], false),
+fn the_preface_and_the_handshake_have_timeouts_of_their_own() {
+    for (preface, handshake, expected) in [
+        ("", "", [30, 30]),
+        ("preface_timeout = '20s'", "", [20, 30]),
+        ("", "tls.handshake_timeout = '20s'", [30, 20]),
     ] {
         let text = format!(
             "[[listeners]]\nbind = '127.0.0.1:1883'\ntls.cert = 'server.crt'\ntls.key = 'server.key'\n{preface}\n{handshake}\n\
@@ -271,8 +269,6 @@ fn a_written_preface_timeout_applies_to_the_handshake_as_released_and_check_says
         assert_eq!(timeouts.map(|timeout| timeout.as_secs()), expected, "{text}");
         let shown = &loaded.config.redacted_json()["listeners"][0]["tls"]["handshake_timeout"];
         assert_eq!(*shown, format!("{}s", expected[1]), "{text}");
-        let has_note = loaded.notes.iter().any(|note| note.key.ends_with("preface_timeout"));
-        assert_eq!(has_note, is_noted, "{text}");
     }
 }
 

@@ -20,9 +20,10 @@ fn read(path: &str) -> String {
 
 /// All pages, relative to the repository.
 fn pages() -> Vec<String> {
-    let mut pages = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "deploy/README.md"]
-        .map(str::to_owned)
-        .to_vec();
+    let mut pages =
+        ["README.md", "CHANGELOG.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "deploy/README.md"]
+            .map(str::to_owned)
+            .to_vec();
     let relative = |path: PathBuf| path.strip_prefix(root()).unwrap().display().to_string();
     let is_page = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "md");
     pages.extend(files("docs").into_iter().filter(is_page).map(relative));

@@ -389,3 +389,16 @@ async fn messages_of_a_client_that_left_reach_a_slow_broker_that_keeps_sending()
     let (got, ()) = tokio::time::timeout(wait::DEADLINE, both).await.unwrap();
     assert_eq!(got, sent);
 }
+
+#[tokio::test]
+async fn the_close_of_a_broker_reaches_a_client_that_has_sent_much_and_waits_for_it() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start(&[broker.addr()], "", "");
+    let (mut client, mut socket) = join(&rig, &broker, Version::V311, 60).await;
+    for packet in [&publish(Version::V311, "t", &[0; 10_000], 0, 0)[..], b"\xe0\0"] {
+        client.write_all(packet).await.unwrap();
+        within("the packet", socket.read_exact(&mut vec![0; packet.len()])).await.unwrap();
+    }
+    drop(socket);
+    assert_eq!(within("the end", client.read(&mut [0])).await.unwrap(), 0);
+}

@@ -245,7 +245,7 @@ async fn plain_mqtt_and_old_tls_on_a_tls_port_are_named_and_answered() {
 async fn a_broker_that_is_down_loses_only_the_connections_on_which_its_host_is_silent() {
     let down = ManualBroker::start().await;
     let lives = FakeBroker::start(any(), Script::Serve).await.unwrap();
-    let pool = "on_down_grace = \"0s\"\nhealth = { interval = \"100ms\", fast_interval = \"100ms\", rise = 1, fall = 1 }";
+    let pool = "on_down = \"close\"\non_down_grace = \"0s\"\nhealth = { interval = \"100ms\", fast_interval = \"100ms\", rise = 1, fall = 1 }";
     let rig = Rig::start_bare(&[down.addr(), lives.addr()], pool);
     rig.wait_eligible(2).await;
     rig.post(&format!("/api/v1/endpoints/{}/drain", lives.addr())).await;

@@ -2,7 +2,7 @@
 //! tests make the edits that its comment or the manual names, and run the result. Those with logins
 //! and client certificates are in `scripts/testbed/acceptance/test_unread_ports.py`.
 
-use crate::planned_close::{come_back, kick, with_will};
+use crate::planned_close::{come_back, hold, kick, with_will};
 use crate::running::{BINARY, RunningBinary, free_port};
 use crate::support::certs::{Authority, Folder};
 use crate::support::client::{Client, Dialer};
@@ -152,6 +152,7 @@ impl Site {
             text = text.replace(&format!("{BROKER}:{port}"), &addr.to_string());
         }
         let text = format!("admin.bind = \"{admin}\"\ninstance.workers = 1\n{text}");
+        let text = format!("{text}\n{}", hold("30s"));
         let running = RunningBinary::start(&self.folder.write("tidegate.toml", &text));
         running.wait_logged(text.matches("\n[pools.").count(), "to=\"up\"").await;
         let mut dialer = match port {

@@ -111,6 +111,8 @@ fn the_comments_for_emqx_work_alone_and_together_when_they_are_uncommented() {
     let as_written = checked_pool(&folder, &text);
     assert_eq!(as_written["health"]["probe"], "http");
 
+    // The paragraph on evacuations asks for this.
+    let text = format!("goodbye.hold = '30s'\n{text}");
     let setting = regex_lite::Regex::new(r"(?m)^#(\S)").unwrap();
     let paragraphs: Vec<_> = text.split("\n\n").filter(|part| setting.is_match(part)).collect();
     assert_eq!(paragraphs.len(), 5);
@@ -123,15 +125,15 @@ fn the_comments_for_emqx_work_alone_and_together_when_they_are_uncommented() {
 }
 
 #[test]
-fn the_line_that_turns_holds_off_works_where_the_comment_puts_it() {
-    let folder = Folder::new();
-    assert_eq!(init(&folder, "tier", "--emqx --brokers emqx:1883").0, Some(0));
-    let text = fs::read_to_string(folder.path().join("tier/tidegate.toml")).unwrap();
-    let (_, rest) = text.split_once("the first line of the file: ").unwrap();
-    let line = rest.lines().next().unwrap();
-    let file = folder.write("tier/edited.toml", &format!("{line}\n{text}"));
-    let config = tidegate::config::load(&file).unwrap();
-    assert!(!config.goodbye.holds("status/meter-7", "meter-7", None));
+fn the_files_hold_no_will_and_keep_the_clients_of_a_paused_host() {
+    for options in ["--brokers emqx:1883", "--brokers emqx:1883 --emqx"] {
+        let folder = Folder::new();
+        assert_eq!(init(&folder, "tier", options).0, Some(0));
+        let config = tidegate::config::load(&folder.path().join("tier/tidegate.toml")).unwrap();
+        let shown = config.redacted_json();
+        assert_eq!(shown["goodbye"]["hold"], "0s");
+        assert_eq!(shown["pools"]["brokers"]["on_down"], "keep");
+    }
 }
 
 #[test]

@@ -180,8 +180,8 @@ fn the_output_names_what_prevents_the_gain_and_the_edits_of_the_guide_bring_it()
         subjects,
         [
             "Pool mqtt_backend has sticky sessions, and does not count connections",
-            "Listener ws forwards clients unread, and can hold no wills",
-            "Listener wss forwards clients unread, and can hold no wills"
+            "Listener ws forwards clients unread, and knows neither their ids nor their sessions",
+            "Listener wss forwards clients unread, and knows neither their ids nor their sessions"
         ]
     );
     assert!(output.contains("with 0 TODOs"), "{output}");

@@ -1,8 +1,8 @@
 //! Clients that sleep or read slowly stay connected within their keep-alive, unless the operator
 //! has set a timeout.
 //!
-//! A client with a keep-alive of 0 serves as the clock: it begins last, and the usual timeouts
-//! close it.
+//! A client with a keep-alive of one second serves as the clock: it begins last, and the usual
+//! timeouts close it.
 
 use crate::manual_broker::{CONNACK, ManualBroker, fill, join, join_as};
 use crate::rig::Rig;
@@ -66,9 +66,10 @@ async fn assert_closed(socket: &mut TcpStream) {
     assert_eq!(within("the end", socket.read(&mut [0])).await.unwrap(), 0);
 }
 
-/// Returns when the kernel's usual timeouts have closed a client that falls asleep now.
+/// Returns when the kernel's usual timeouts have closed a client that falls asleep now. The
+/// listener needs [`NO_SLACK`].
 async fn wait_for_the_usual_timeouts(rig: &Rig, broker: &ManualBroker) {
-    let (clock, mut socket) = join(rig, broker, Version::V311, 0).await;
+    let (clock, mut socket) = join(rig, broker, Version::V311, 1).await;
     fall_asleep(&clock);
     assert_closed(&mut socket).await;
     // The kernel rounds its timers up.
@@ -96,7 +97,7 @@ async fn a_sleeping_device_stays_connected_on_every_kind_of_listener() {
     }
     let broker = ManualBroker::start().await;
     let ws = "[[listeners]]\nname = \"ws\"\nbind = \"127.0.0.1:0\"\nprotocol = \"mqtt-ws\"";
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], "", ws);
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, ws);
     let hello = connect(Version::V311, 1200);
     let mut devices = Vec::new();
     for (listener, hello, ping) in [
@@ -132,14 +133,14 @@ async fn a_large_instance_finds_dead_peers_on_both_sides_and_keeps_quiet_and_sle
         return;
     }
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], "", "");
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
     let mut quiet = Vec::new();
     for _ in 0..400 {
         quiet.push(join(&rig, &broker, Version::V311, 0).await);
     }
     let sleeping = join(&rig, &broker, Version::V311, 1200).await;
     fall_asleep(&sleeping.0);
-    let (mut deserted, dead_broker) = join(&rig, &broker, Version::V311, 1200).await;
+    let (mut deserted, dead_broker) = join(&rig, &broker, Version::V311, 1).await;
     fall_asleep(&dead_broker);
 
     wait_for_the_usual_timeouts(&rig, &broker).await;
@@ -151,12 +152,34 @@ async fn a_large_instance_finds_dead_peers_on_both_sides_and_keeps_quiet_and_sle
 }
 
 #[tokio::test]
+async fn neither_side_is_closed_for_silence_within_the_keep_alive_or_without_one() {
+    if machine::lacks_socket_filters() {
+        return;
+    }
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let mut connections = Vec::new();
+    for keep_alive_s in [0, 1200] {
+        let (client, socket) = join(&rig, &broker, Version::V311, keep_alive_s).await;
+        fall_asleep(&client);
+        fall_asleep(&socket);
+        connections.push((client, socket));
+    }
+    wait_for_the_usual_timeouts(&rig, &broker).await;
+    for (mut client, mut socket) in connections {
+        wake_up(&client);
+        wake_up(&socket);
+        assert_connected(&mut client, PINGREQ, &mut socket).await;
+    }
+}
+
+#[tokio::test]
 async fn a_message_waits_for_a_sleeping_device() {
     if machine::lacks_socket_filters() {
         return;
     }
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], "", "");
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
     let message = publish(Version::V311, "valve", b"close", 1, 1);
     let mut devices = Vec::new();
     // Within the kernel's own limit for retransmissions, and beyond it.

@@ -156,6 +156,24 @@ async fn the_will_of_a_client_that_stays_away_is_published_after_the_hold() {
 }
 
 #[tokio::test]
+async fn by_default_no_will_is_held() {
+    let broker = broker().await;
+    let rig = Rig::start(&[broker.addr()], "", "");
+    rig.wait_eligible(1).await;
+    for version in [Version::V311, Version::V5] {
+        let connect = with_will(version, "meter");
+        let mut client = Client::connect(&Dialer::plain(rig.addr("mqtt")), &connect).await.unwrap();
+        let number = broker.accepted() - 1;
+        kick(rig.admin(), "meter").await;
+        client.closed().await.unwrap();
+        broker.wait_open(0).await;
+        assert_eq!(broker.received(number), connect.bytes(), "neither a ping nor a DISCONNECT");
+    }
+    let published = "tidegate_held_wills_ended_total{pool=\"brokers\",how=\"published\"}";
+    assert!(rig.metric(published).await < 0.5);
+}
+
+#[tokio::test]
 async fn a_member_of_a_share_group_is_not_held() {
     let broker = broker().await;
     let rig = Rig::start_with(&[broker.addr()], "", "", &hold("1m"));
@@ -238,7 +256,10 @@ async fn a_partial_packet_after_the_goodbye_is_forwarded_unchanged() {
 async fn an_instance_without_others_ends_at_once() {
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
-    tier.spawn(0, without_cluster);
+    tier.spawn(0, |text| {
+        without_cluster(text);
+        text.push_str(&hold("30s"));
+    });
     tier.wait_eligible(0, 1).await;
     let connect = with_will(Version::V311, "meter");
     let mut client = Client::connect(&tier.dialer(0), &connect).await.unwrap();
@@ -251,13 +272,13 @@ async fn an_instance_without_others_ends_at_once() {
 
 pub(crate) fn without_cluster(text: &mut String) {
     let lines = text.lines().filter(|line| !line.starts_with("cluster"));
-    *text = lines.collect::<Vec<_>>().join("\n");
+    *text = lines.collect::<Vec<_>>().join("\n") + "\n";
 }
 
 #[tokio::test]
 async fn a_client_of_a_member_that_leaves_comes_back_elsewhere_without_a_false_alarm() {
     let broker = broker().await;
-    let mut tier = Tier::start(&unprobed_pool(&broker), 1).await;
+    let mut tier = Tier::start(&(unprobed_pool(&broker) + "\n" + &hold("30s")), 1).await;
     let connects: Vec<_> = (0..20).map(|n| with_will(Version::V5, &format!("c{n}"))).collect();
     let mut clients = Vec::new();
     let first = broker.accepted();
@@ -286,6 +307,7 @@ async fn an_upgrade_without_a_cluster_releases_the_will_of_a_client_that_is_back
     tier.spawn(0, |text| {
         let instance = "workers = 1, handover = \"lb.sock\", handover_drain = \"1s\"";
         without_cluster(text);
+        text.push_str(&hold("30s"));
         *text = text.replace("workers = 1", instance);
     });
     tier.wait_eligible(0, 1).await;
@@ -311,6 +333,7 @@ async fn a_will_is_released_after_two_upgrades() {
     let mut tier = Tier::new(&unprobed_pool(&broker));
     tier.spawn(0, |text| {
         without_cluster(text);
+        text.push_str(&hold("30s"));
         *text = text.replace("workers = 1", "workers = 1, handover = \"lb.sock\"");
     });
     tier.wait_eligible(0, 1).await;
@@ -348,7 +371,7 @@ fn unprobed_pool(broker: &FakeBroker) -> String {
 #[tokio::test]
 async fn a_holder_that_stalled_publishes_no_will_of_a_client_that_is_back() {
     let broker = broker().await;
-    let tier = Tier::start(&unprobed_pool(&broker), 1).await;
+    let tier = Tier::start(&(unprobed_pool(&broker) + "\n" + &hold("30s")), 1).await;
     let mut held = Vec::new();
     for name in ["same", "token"] {
         held.push(hold_on_first_member(&tier, &broker, &with_will(Version::V311, name)).await);
@@ -422,7 +445,7 @@ async fn a_holder_finds_a_client_with_a_new_id_on_a_member_that_did_not_know_of_
     kick(tier.admin(0), "door-1").await;
     wait::within("the end of the stream", client.read_to_end(&mut Vec::new())).await.unwrap();
     tier.signal(0, rustix::process::Signal::STOP);
-    tier.spawn(1, |_| {});
+    tier.spawn(1, |text| text.push_str(&hold("3s")));
     tier.wait_eligible(1, 1).await;
     let _back = join_with_retained_will(&tier, 1, "door-2").await;
     tier.signal(0, rustix::process::Signal::CONT);
@@ -434,7 +457,7 @@ async fn a_holder_finds_a_client_with_a_new_id_on_a_member_that_did_not_know_of_
 async fn a_will_is_released_by_a_member_whose_pool_has_another_name() {
     let broker = broker().await;
     let mut tier = Tier::new(&unprobed_pool(&broker));
-    tier.spawn(0, |_| {});
+    tier.spawn(0, |text| text.push_str(&hold("30s")));
     tier.spawn(1, |text| *text = text.replace("[pools.", "[pools.renamed-"));
     for member in [0, 1] {
         tier.wait_eligible(member, 1).await;

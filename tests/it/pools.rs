@@ -130,6 +130,7 @@ async fn clients_of_a_pool_without_brokers_go_to_its_fallback_and_come_back_with
     let fallback = "fallback = \"brokers\"\nfallback_after = \"1500ms\"\nfallback_return = \"500ms\"\n\
                     fallback_rate = 100";
     let more = listener("new", "new", "") + &new_pool(addr, fallback);
+    let more = format!("{more}\n{}", crate::planned_close::hold("30s"));
     let rig = Rig::start_with(&[own.addr()], "", "", &more);
     rig.wait_eligible(1).await;
     let dialer = Dialer::plain(rig.addr("new"));

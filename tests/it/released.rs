@@ -8,6 +8,7 @@ use crate::support::wait;
 use serde_json::Value;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -141,11 +142,10 @@ async fn the_reload_socket_sends_what_the_first_releases_command_reads() {
     }
 }
 
-#[tokio::test]
-async fn the_reload_command_understands_a_process_of_the_first_release() {
-    // It runs the same program, which the command finds out by the process id.
-    let instance = Instance::start().await;
-    let number = instance.running.id();
+#[test]
+fn the_reload_command_understands_the_released_responses() {
+    let number = std::process::id();
+    let file = std::fs::metadata(BINARY).unwrap();
     let folder = Folder::new();
     let socket = UnixListener::bind(folder.path().join("reload.sock")).unwrap();
     let responses = std::fs::read_to_string(format!("{FIXTURES}/reload.jsonl")).unwrap();
@@ -153,14 +153,16 @@ async fn the_reload_command_understands_a_process_of_the_first_release() {
     assert_eq!(responses.lines().count(), expected.len());
     for (response, (code, message)) in responses.lines().zip(expected) {
         let (released, response) = (socket.try_clone().unwrap(), response.to_owned());
+        let program = serde_json::json!({ "file": [file.dev(), file.ino()], "arguments": [] });
         let process = std::thread::spawn(move || {
-            // A client that sends nothing only wants the process id.
+            // A client that sends nothing wants to know the program.
             loop {
                 let mut stream = released.accept().unwrap().0;
                 writeln!(stream, "{number}").unwrap();
                 if stream.read_exact(&mut [0]).is_ok() {
                     return stream.write_all(response.as_bytes()).unwrap();
                 }
+                write!(stream, "{program}").unwrap();
             }
         });
         let mut command = Command::new(BINARY);

@@ -291,8 +291,7 @@ async fn empty_kick_and_a_stop_close_a_client_that_waits_for_its_connack() {
 async fn on_down_closes_a_client_that_waits_for_the_connack_of_a_silent_host() {
     let slow = ManualBroker::start().await;
     let quick = FakeBroker::start(any(), Script::Serve).await.unwrap();
-    let pool =
-        "on_down_grace = \"0s\"\nhealth = { interval = \"100ms\", fast_interval = \"100ms\" }";
+    let pool = "on_down = \"close\"\non_down_grace = \"0s\"\nhealth = { interval = \"100ms\", fast_interval = \"100ms\" }";
     let rig = Rig::start_bare(&[slow.addr(), quick.addr()], pool);
     let Waiting { rig, slow, quick: _quick, client: _client, socket } =
         Waiting::behind(rig, slow, quick).await;

@@ -2,6 +2,7 @@
 //! with a close frame, and can drop a DISCONNECT that the end of the stream follows at once.
 
 use crate::manual_broker::{CONNACK, any, reset};
+use crate::planned_close::hold;
 use crate::rig::{Rig, http_request};
 use crate::support::packet::{Connect, Version, connack, publish};
 use crate::support::wait::within;
@@ -27,9 +28,17 @@ struct Setup {
 
 impl Setup {
     async fn start() -> Self {
+        Self::start_with("").await
+    }
+
+    async fn holding() -> Self {
+        Self::start_with(&hold("1m")).await
+    }
+
+    async fn start_with(tables: &str) -> Self {
         let broker = TcpListener::bind(any()).await.unwrap();
         let endpoints = [broker.local_addr().unwrap()];
-        let more = format!("{WS_LISTENER}\n[drain]\ndelay = '0s'\ngrace = '0s'");
+        let more = format!("{WS_LISTENER}\n[drain]\ndelay = '0s'\ngrace = '0s'\n{tables}");
         Self { broker, rig: Rig::start_with(&endpoints, "", "transport = \"ws\"", &more) }
     }
 
@@ -114,7 +123,7 @@ async fn leave_when_closed(mut client: TcpStream) {
 
 #[tokio::test]
 async fn the_broker_closes_first_after_the_disconnect_of_a_hold() {
-    let setup = Setup::start().await;
+    let setup = Setup::holding().await;
     let (client, held) = setup.join("mqtt", &connect()).await;
     setup.rig.post("/api/v1/clients/orderly/kick").await;
     leave_when_closed(client).await;
@@ -155,6 +164,66 @@ async fn a_shutdown_lets_the_broker_close_first_after_the_disconnect_for_a_clien
 }
 
 #[tokio::test]
+async fn a_broker_that_does_not_close_after_a_disconnect_is_not_left_waiting() {
+    let long = publish(Version::V311, "t", &[0; 10_000], 0, 0);
+    // One write hides the DISCONNECT from the relay, and so much data makes it wait for the broker.
+    for packets in [last_packets(), [&long, DISCONNECT].concat()] {
+        let setup = Setup::start().await;
+        let (mut client, mut socket) = setup.join("mqtt", &connect()).await;
+        client.write_all(&packets).await.unwrap();
+        drop(client);
+        // The relay ends while the broker still has its second.
+        setup.rig.wait_closed("mqtt", "client_closed", 1.0).await;
+        let mut received = Vec::new();
+        while let Some(message) = next(&mut socket).await {
+            received.extend_from_slice(&message.into_data());
+        }
+        assert_eq!(received, packets);
+    }
+}
+
+#[tokio::test]
+async fn a_planned_close_sends_a_disconnect_for_a_client_without_a_will() {
+    let setup = Setup::start().await;
+    let (client, socket) =
+        setup.join("mqtt", &Connect::new(Version::V311, "orderly").bytes()).await;
+    let began = Instant::now();
+    setup.rig.post("/api/v1/clients/orderly/kick").await;
+    tokio::join!(leave_when_closed(client), assert_has_time_to_close(socket, began));
+}
+
+#[tokio::test]
+async fn a_planned_close_keeps_the_will_and_sends_a_close_frame_behind_a_ping() {
+    let setup = Setup::start().await;
+    let (mut client, mut socket) = setup.join("mqtt", &connect()).await;
+    let last = publish(Version::V311, "t", b"last", 0, 0);
+    client.write_all(&last).await.unwrap();
+    assert_eq!(next(&mut socket).await, Some(Message::binary(last)));
+    let began = Instant::now();
+    setup.rig.post("/api/v1/clients/orderly/kick").await;
+    leave_when_closed(client).await;
+    assert!(next(&mut socket).await.unwrap().is_ping());
+    assert!(next(&mut socket).await.unwrap().is_close());
+    // tungstenite answers the close frame only at its next call, so this broker stays silent.
+    let mut rest = Vec::new();
+    within("the end", socket.get_mut().read_to_end(&mut rest)).await.unwrap();
+    assert_eq!(rest, b"");
+    assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
+}
+
+#[tokio::test]
+#[ignore = "depends on real time"]
+async fn a_left_login_waits_for_its_broker_only_within_the_limit_of_connections() {
+    let setup = Setup::start_with("[limits]\nmax_connections = 1").await;
+    let (client, mut socket) = setup.log_in("mqtt", &connect()).await;
+    let began = Instant::now();
+    reset(client);
+    assert_eq!(next(&mut socket).await, Some(Message::binary(DISCONNECT)));
+    assert_eq!(next(&mut socket).await, None);
+    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+}
+
+#[tokio::test]
 async fn no_close_frame_follows_the_last_packets_of_a_client() {
     let setup = Setup::start().await;
     let (mut client, socket) = setup.join("mqtt", &connect()).await;
@@ -190,7 +259,7 @@ async fn the_last_packets_of_a_client_count_though_its_close_frame_cannot_be_ans
 
 #[tokio::test]
 async fn no_close_frame_follows_the_disconnect_that_cancels_a_held_will() {
-    let setup = Setup::start().await;
+    let setup = Setup::holding().await;
     let (mut client, held) = setup.join("mqtt", &connect()).await;
     let (status, body) =
         http_request(setup.rig.admin(), "POST", "/api/v1/clients/orderly/kick").await;

@@ -157,6 +157,7 @@ pool = "spare"
 [pools.spare]
 endpoints = ["{addr}", {{ address = "{backup_addr}", backup = true }}]
 health = {{ probe = "tcp", interval = "100ms", fast_interval = "100ms", rise = 1, fall = 1 }}
+on_down = "close"
 on_down_grace = "0s"
 "#
     );

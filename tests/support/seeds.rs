@@ -11,7 +11,7 @@ use std::sync::Mutex;
 const KNOWN_FAILURES: &str = "src/simulation/known_failures.txt";
 
 /// The tests that read the list. Each is a part of one test's name, and of no other's.
-const TESTS: [&str; 11] = [
+const TESTS: [&str; 12] = [
     "a_flaw",
     "no_arrivals",
     "no_brake",
@@ -23,6 +23,7 @@ const TESTS: [&str; 11] = [
     "no_promise",
     "no_start",
     "the_judge_passes",
+    "without_holds",
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

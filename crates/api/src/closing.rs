@@ -62,9 +62,10 @@ pub struct SessionsView {
     pub instance: String,
     /// The broker.
     pub endpoint: Lenient<EndpointId>,
-    /// Clients with kept sessions that were closed less than `goodbye.hold` ago, and are not back.
+    /// Clients with kept sessions that are not back, and still have time: 30 s, or `goodbye.hold`
+    /// if that is longer.
     pub awaited: usize,
-    /// Clients with kept sessions that are not back after `goodbye.hold`. They are counted for ten
+    /// Clients with kept sessions that are not back after that time. They are counted for ten
     /// minutes.
     pub overdue: usize,
     /// Closed clients that were forwarded unread, for ten minutes. Whether they have kept

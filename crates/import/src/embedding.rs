@@ -301,8 +301,8 @@ fn remove_check(pool: &mut DraftPool) {
         let text = "the check of EMQX's API replaces the source's check, with its intervals, counts and login";
         pool.notes.explain(pool.pos, "--emqx", text);
     }
-    if !pool.settings.has("on_down") {
-        let text = "the source closed the connections of a broker that is down, and on_down below keeps them";
+    if pool.settings.has("on_down") {
+        let text = "the source closed the connections of a broker that is down; on_down is left out, because the other EMQX nodes refuse those clients for two minutes";
         pool.notes.explain(pool.pos, "--emqx", text);
     }
     pool.settings.remove("on_down");

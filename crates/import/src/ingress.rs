@@ -56,7 +56,6 @@ impl<'a> Service<'a> {
             names: vec![url],
             ..DraftPool::default()
         };
-        pool.settings.set("on_down", "keep");
         if self.sends_proxy {
             pool.settings.set("proxy_protocol", "v1");
         }

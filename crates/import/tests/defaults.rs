@@ -134,7 +134,7 @@ fn unwritten_defaults_become_settings() {
     for (text, key, expected) in [
         (haproxy_websocket("ssl crt a.pem", ""), "alpn", Some("")),
         (haproxy_websocket("ssl crt a.pem alpn h2,http/1.1", ""), "alpn", Some("")),
-        (tcp(""), "idle_timeout", Some("0s")),
+        (tcp(""), "idle_timeout", None),
         (tcp("\n timeout client 1m"), "idle_timeout", Some("1m")),
         (tcp(""), "timeout", Some("2s")),
         (tcp("check"), "timeout", Some("2s")),

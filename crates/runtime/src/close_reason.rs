@@ -275,7 +275,7 @@ impl CloseReason {
     }
 
     /// Whether tidegate closes the connection as a planned operation, not because of a fault: the
-    /// client gets time to leave, and its will is held.
+    /// client gets time to leave, and its will may be held.
     pub const fn is_planned(self) -> bool {
         matches!(self.outcome(), Outcome::Planned)
     }

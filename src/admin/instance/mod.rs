@@ -187,6 +187,10 @@ impl AdminBackend for InstanceBackend {
         }
     }
 
+    fn holds_wills(&self) -> bool {
+        self.closer.goodbyes.holds_wills()
+    }
+
     fn pools(&self) -> Vec<PoolView> {
         let (view, orders) = (self.view(), self.tier.orders.now());
         let pools = self.pools.load();

@@ -111,6 +111,10 @@ impl AdminBackend for FakeBackend {
         }
     }
 
+    fn holds_wills(&self) -> bool {
+        false
+    }
+
     fn pools(&self) -> Vec<PoolView> {
         let endpoint = EndpointView {
             address: broker().into(),

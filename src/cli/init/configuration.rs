@@ -25,19 +25,10 @@ health.fall = 2
 /// are uncommented.
 ///
 /// `routing.empty_after` is left out on purpose: the clients that it moves lose their sessions.
-/// `goodbye.except` is only described: a `[goodbye]` table here would take the pool's later keys.
+/// `goodbye.hold` is only described: a `[goodbye]` table here would take the pool's later keys.
 const EMQX: &str = r#"health.probe = "http" # asks port 18083 whether a node wants new clients
 health.fallback_path = "/api/v5/status" # asked after a 404. For EMQX 4, remove this line
 # Open-source EMQX before 5.9 logs a warning for that, hourly. health.path = "/status" avoids it.
-on_down = "keep" # when a host dies, the other EMQX nodes refuse its clients for two minutes
-
-# tidegate holds the will of a client that it moves. Three setups need care (docs/guide/5-emqx.md):
-# - With durable_sessions.enable = true, EMQX before 5.9 loses messages in a hold. Turn holds off.
-# - A presence webhook can get client.disconnected after the next client.connected, and show a
-#   connected device as offline. Let it compare their timestamps, or turn holds off.
-# - A command with a message expiry can reach a held device after it has expired. If that can do
-#   harm, turn holds off for those devices.
-# To turn holds off, make this the first line of the file: goodbye.except = [{ client_id = "*" }]
 
 # docs/guide/5-emqx.md explains the settings below. Uncomment them in the files of all instances.
 
@@ -51,8 +42,9 @@ on_down = "keep" # when a host dies, the other EMQX nodes refuse its clients for
 # If an outside service checks the logins: fewer in a second than that service can check.
 #admission.connects_per_second = 100
 
-# Moves the clients of a node that EMQX evacuates, so that their wills are not published. First give
-# EMQX the API key in this file, with the scopes monitoring and cluster_operations.
+# With goodbye.hold (docs/wills.md): moves the clients of a node that EMQX evacuates, so that their
+# wills are not published. First give EMQX the API key in this file, with the scopes monitoring and
+# cluster_operations.
 #load.token_file = "emqx.token"
 #empty_evacuating_after = "5s"
 
@@ -77,7 +69,7 @@ pub(super) fn text(
         (true, false) => EMQX.to_owned(),
         (true, true) => {
             let advice = emqx_settings(EmqxCheck::SharedHost, |_| true);
-            format!("{ANY_BROKER}on_down = \"keep\"\n# TODO {SHARED_HOST}\n{advice}")
+            format!("{ANY_BROKER}# TODO {SHARED_HOST}\n{advice}")
         }
     };
     let brokers = brokers_key(brokers);

@@ -41,7 +41,7 @@ pub(super) struct ImportSummary {
     /// The name and `bind` of each listener of the first instance that is not commented out.
     pub(super) listeners: Vec<(String, String)>,
     pub(super) left_out: Vec<LeftOutPort>,
-    /// The names of the listeners that read no MQTT, and so hold no wills.
+    /// The names of the listeners that read no MQTT.
     pub(super) unread_listeners: Vec<String>,
     pub(super) pools: Vec<String>,
     /// The names of the pools that do not count connections.

@@ -128,7 +128,7 @@ fn import_report(imported: &ImportSummary) -> String {
         .ok();
     }
     for name in &imported.unread_listeners {
-        writeln!(out, "Listener {name} forwards clients unread, and can hold no wills: {UNREAD}")
+        writeln!(out, "Listener {name} forwards clients unread, and knows neither their ids nor their sessions: {UNREAD}")
             .ok();
     }
     out.push_str(LIMITS);

@@ -549,15 +549,13 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_release_is_shown_with_the_data_that_it_has() {
+    fn an_instance_that_refuses_some_queries_is_shown_with_the_data_of_the_others() {
         let mut screen = screen();
         for query in [TopQuery::Problems, TopQuery::Recent, TopQuery::Day] {
             screen.apply(PollUpdate::Response(query, Value::Null)).unwrap();
         }
-        let clients = json!({ "clients": [{ "client_id": "meter-7", "bytes_per_s": 1200, "from_client_bytes": 1, "to_client_bytes": 2 }] });
-        screen.apply(PollUpdate::Response(TopQuery::Busiest, clients)).unwrap();
         let text = texts(&mut screen, 80, 30).join("\n");
-        for part in ["broker 10.0.0.2:1883 is down", "instance lb-2 is lost", "270", "meter-7"] {
+        for part in ["broker 10.0.0.2:1883 is down", "instance lb-2 is lost", "270"] {
             assert!(text.contains(part), "{part} in\n{text}");
         }
     }

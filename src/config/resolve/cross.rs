@@ -3,7 +3,7 @@
 use super::listener::COMPARED_MAX;
 use super::pool::AFFINITIES;
 use super::{
-    ConflictIndex, ListenerSettings, addresses, capacity, deadlines, exemptions, legacy,
+    ConflictIndex, ListenerSettings, addresses, capacity, deadlines, exemptions, goodbye, legacy,
     shared_host, timeouts,
 };
 use crate::config::context::ConfigContext;
@@ -26,6 +26,7 @@ pub(super) fn check(
 ) {
     let listeners_of = by_pool(&config.listeners);
     fallbacks(context, &config.pools);
+    goodbye::check_unheld(context, config);
     let used_as_fallback: HashSet<_> = config.pools.iter().filter_map(fallback_of).collect();
     for pool in &config.pools {
         let listeners = listeners_of.get(pool.pool.name.as_str());

@@ -1,5 +1,5 @@
 //! How many clients a stop and an upgrade can close within a pool's `admission`. Their deadlines
-//! win over it, at the cost of wills.
+//! win over it, at the cost of held wills.
 
 use super::ListenerSettings;
 use crate::config::context::ConfigContext;
@@ -13,14 +13,16 @@ pub(super) fn check(
     pool: &PoolConfig,
     listeners: &[&ListenerSettings],
 ) {
-    let Some(admission) = pool.pool.admission else {
+    let hold = config.goodbye.hold;
+    let Some(admission) = pool.pool.admission.filter(|_| !hold.is_zero()) else {
         return;
     };
     let has_tls = listeners.iter().any(|listener| listener.tls.is_some());
     let rates = admission.close_rates_max();
     let rate = if has_tls { rates.lowest() } else { rates.connects };
     let drain = &config.drain;
-    let stop_time = time_for_admission(drain.timeout.saturating_sub(drain.delay + drain.grace));
+    let stop_time =
+        time_for_admission(drain.timeout.saturating_sub(drain.delay + drain.grace), hold);
     let mut deadlines = vec![("a stop", "clients", "drain.timeout", stop_time)];
     let upgrade_time = config.instance.handover_drain;
     if has_tls && !upgrade_time.is_zero() {

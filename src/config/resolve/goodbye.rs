@@ -3,7 +3,9 @@
 use super::ConfigValue;
 use super::parse::{MINUTE, s};
 use super::rules::patterns;
+use crate::config::context::ConfigContext;
 use crate::config::key::{ValueForm, ValueType, boolean, duration_or_zero};
+use crate::config::settings::Config;
 use crate::config::table::ConfigTable;
 use tidegate_relay::goodbye::{HoldException, Settings};
 
@@ -13,8 +15,9 @@ pub(super) fn goodbye(table: &ConfigTable<'_>) -> Settings {
         hold: table.key(
             "hold",
             duration_or_zero(s(1)..=s(10 * MINUTE)).or(default.hold),
-            "How long the connection to the broker is kept for a client with a will. The will is published only if the client is not back \
-             within this time. Raise it when clients take longer to reconnect. 0s: never, all wills are published at once.",
+            "Holds back the wills of clients that tidegate closes: how long the connection to the broker is kept for a client with a will, \
+             for example \"30s\". The will is published only if the client is not back within this time. Holds can lose wills and \
+             messages, so read docs/wills.md first. A reload turns them on only for new connections. 0s: wills are published at once.",
         ),
         disconnect: table.key(
             "disconnect",
@@ -23,6 +26,21 @@ pub(super) fn goodbye(table: &ConfigTable<'_>) -> Settings {
              such as libmosquitto up to 2.0.14.",
         ),
         except: exceptions(table),
+    }
+}
+
+/// Warns of keys that are meant for holds, in a file that has none.
+pub(super) fn check_unheld(context: &ConfigContext<'_>, config: &Config) {
+    if !config.goodbye.hold.is_zero() {
+        return;
+    }
+    if !config.goodbye.except.is_empty() {
+        let message = "has no effect, because no will is held; delete it, or set goodbye.hold to hold the wills of the other clients";
+        context.warning_at("goodbye.except", message);
+    }
+    for pool in config.pools.iter().filter(|pool| pool.pool.empty_evacuating_after.is_some()) {
+        let message = "moves clients, but their wills are still published, because no will is held; set goodbye.hold (docs/wills.md), or delete this key";
+        context.warning_at(&format!("pools.{}.empty_evacuating_after", pool.pool.name), message);
     }
 }
 
@@ -35,7 +53,7 @@ fn exceptions(table: &ConfigTable<'_>) -> Vec<HoldException> {
             let read = |table: &ConfigTable<'_>| {
                 let exception = exception(table);
                 if !["will_topic", "client_id", "username"].iter().any(|key| table.has(key)) {
-                    item.mistake::<()>("has no condition; write will_topic, client_id or username, or hold = \"0s\" for all clients");
+                    item.mistake::<()>("has no condition; write will_topic, client_id or username, or delete hold to hold no wills");
                 }
                 shown.push(table.shown());
                 exception
@@ -49,7 +67,7 @@ fn exceptions(table: &ConfigTable<'_>) -> Vec<HoldException> {
         "except",
         ValueType::shown(form, all, |_: &Vec<HoldException>| ())
             .or_empty("[{ will_topic = \"control/*\" }, { client_id = \"scada-*\" }]"),
-        "Clients whose wills are published at once, without a hold: those that meet all conditions of an entry. List clients whose \
+        "With hold: clients whose wills are still published at once, those that meet all conditions of an entry. List clients whose \
          absence others must notice, and those that the broker adds to a shared subscription by itself.",
     );
     if exceptions.is_empty() {

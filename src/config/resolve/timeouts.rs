@@ -50,17 +50,11 @@ pub(super) fn check(
     }
     let handshake = listener.relay.handshake_timeout;
     if listener.tls.is_some() && handshake < HANDSHAKE_MIN {
-        let written = format!("{path}.tls.handshake_timeout");
-        let (key, why) = if context.is_written(&written) {
-            (written, "")
-        } else {
-            (format!("{path}.preface_timeout"), ", because tls.handshake_timeout is not set")
-        };
         let message = format_args!(
-            "allows only {} for a TLS handshake{why}; clients on slow links will fail",
+            "allows only {} for a TLS handshake; clients on slow links will fail",
             format_duration(handshake)
         );
-        context.warning_at(&key, message);
+        context.warning_at(&format!("{path}.tls.handshake_timeout"), message);
     }
 }
 

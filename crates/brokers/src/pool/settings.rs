@@ -53,7 +53,7 @@ pub struct Settings {
     /// `join_rate`: new connections per second over the whole tier for an endpoint that is clearly
     /// emptier than its share, 1 to 1000000, default 1000; 0 = no limit.
     pub join_rate: u32,
-    /// `on_down`: what happens to the connections of an endpoint that is down, default close.
+    /// `on_down`: what happens to the connections of an endpoint that is down, default keep.
     pub on_down: OnDown,
     /// `on_down_grace`: an endpoint that is back within this time keeps its connections, 0s to 1h,
     /// default 10s.
@@ -119,7 +119,7 @@ impl Settings {
             empty_vanished_after: None,
             empty_evacuating_after: None,
             empty_cut_off_after: None,
-            on_down: OnDown::Close,
+            on_down: OnDown::Keep,
             on_down_grace: Duration::from_secs(10),
             source_addresses: Vec::new(),
             outlier: OutlierSettings::default(),

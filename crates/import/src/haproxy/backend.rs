@@ -284,10 +284,9 @@ fn settings(parameters: &Parameters<'_>, global: &Global<'_>) -> TomlTable {
         parameters.number("error-limit").map(|count| count.min(1000)),
     );
     if parameters.take("on-marked-down") == Some("shutdown-sessions") {
-        let text = "on_down = \"close\", the default, is narrower: it closes a connection only when the broker's host has acknowledged nothing on it for on_down_grace. A broker that only fails its check keeps its clients";
+        let text = "on_down = \"close\" is narrower: it closes a connection only when the broker's host has acknowledged nothing on it for on_down_grace. A broker that only fails its check keeps its clients";
         parameters.report("on-marked-down", NoteLevel::Explains, text);
-    } else {
-        settings.set("on_down", "keep");
+        settings.set("on_down", "close");
     }
     let is_address = |method: &str| method.parse::<IpAddr>().is_ok();
     for parameter in

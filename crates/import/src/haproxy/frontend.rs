@@ -384,8 +384,7 @@ impl<'a> Port<'a> {
         };
         let both = client.map(|(_, time)| time).into_iter().chain(of_backend("server"));
         let shortest = both.min_by_key(|time| (*time == 0, *time));
-        // Without a time-out, HAProxy keeps a silent connection for ever.
-        listener.settings.set_time("idle_timeout", of_backend("tunnel").or(shortest).or(Some(0)));
+        listener.settings.set_time("idle_timeout", of_backend("tunnel").or(shortest));
     }
 
     /// Marks unused ACLs and the `stats` lines as without effect. A `stats uri` that is a prefix of

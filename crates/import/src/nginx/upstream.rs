@@ -35,15 +35,13 @@ pub(super) fn pool(
     definitions: &Definitions<'_>,
     left_out: &mut LeftOutLines,
 ) -> Result<DraftPool, TargetError> {
-    let mut pool = match definitions.upstreams.get(target) {
+    let pool = match definitions.upstreams.get(target) {
         Some(upstream) => from_upstream(upstream, definitions, left_out),
         None => from_host(target, pos)?,
     };
     if pool.is_empty() && !pool.notes.closes() {
         return Err(TargetError::NoServer);
     }
-    // NGINX closes no connection because of a failed server.
-    pool.settings.set("on_down", "keep");
     Ok(pool)
 }
 

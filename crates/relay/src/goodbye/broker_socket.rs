@@ -5,14 +5,14 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tidegate_runtime::clock::now;
 use tidegate_tier::closing::goodbye::FirstClose;
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{Framer, PacketPart};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::task::yield_now;
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 /// The most unsent bytes before the connection counts as ended. They pile up if a broker sends
 /// WebSocket pings and does not read the answers.
@@ -58,15 +58,17 @@ pub(super) struct BrokerSocket<S: HeldSocket> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sending {
     Open,
+    /// A close frame follows when the broker has answered a ping, or at this time.
+    AwaitingPong(Instant),
     /// Nothing follows what is unsent, and the broker has until this time to close.
-    Parting(Instant),
+    AwaitingClose(Instant),
     /// The end of the stream follows what is unsent.
     Closing,
     Closed,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Received {
+pub(super) enum BrokerInput {
     Bytes,
     /// Bytes with a message that is now lost, because the broker will not send it again.
     Unrepeatable,
@@ -112,7 +114,7 @@ impl<S: HeldSocket> BrokerSocket<S> {
         if cancels_will {
             self.unsent.extend(self.transport.disconnect());
         }
-        self.begin_close(FirstClose::of(self.transport.is_websocket(), cancels_will));
+        self.begin_close(FirstClose::of(self.transport.is_websocket(), cancels_will, true));
     }
 
     /// Whether a broker that has closed did so for our DISCONNECT.
@@ -120,12 +122,12 @@ impl<S: HeldSocket> BrokerSocket<S> {
         self.unsent.is_empty() && !self.has_disconnected
     }
 
-    /// Gives the broker its time to close, and otherwise ends the stream.
-    pub(super) async fn part(&mut self) {
-        self.begin_close(FirstClose::Broker);
+    /// Gives the broker its time to close. Otherwise ends the stream, and reads for `linger`.
+    pub(super) async fn part(&mut self, first: FirstClose, linger: Duration) {
+        self.begin_close(first);
         if !self.is_closed_by_broker().await {
-            // The socket is closed next, whether or not it takes the last bytes.
-            let _best_effort = poll_fn(|task| Poll::Ready(self.send(task))).await;
+            // Even a timeout of zero sends the end, as far as the socket takes it.
+            let _late = timeout(linger, self.transfer_to_end()).await;
         }
     }
 
@@ -138,7 +140,13 @@ impl<S: HeldSocket> BrokerSocket<S> {
 
     fn begin_close(&mut self, first: FirstClose) {
         self.sending = match first {
-            FirstClose::Broker => Sending::Parting(now() + FirstClose::BROKER_TIME),
+            FirstClose::BrokerAfterDisconnect => {
+                Sending::AwaitingClose(now() + FirstClose::BROKER_TIME)
+            }
+            FirstClose::BrokerAfterCloseFrame => {
+                self.unsent.extend(self.transport.websocket_ping());
+                Sending::AwaitingPong(now() + FirstClose::PONG_TIME)
+            }
             FirstClose::Tidegate => {
                 self.unsent.extend(self.transport.end());
                 Sending::Closing
@@ -148,26 +156,34 @@ impl<S: HeldSocket> BrokerSocket<S> {
 
     /// Waits for a broker that is to close first. If it does not, tidegate begins to. Cancel-safe.
     async fn is_closed_by_broker(&mut self) -> bool {
-        let Sending::Parting(until) = self.sending else {
-            return false;
-        };
-        let has_closed = timeout_at(until.into(), self.transfer_to_end()).await.is_ok();
-        if !has_closed {
-            self.begin_close(FirstClose::Tidegate);
+        while let Sending::AwaitingPong(until) | Sending::AwaitingClose(until) = self.sending {
+            let received = timeout_at(until.into(), poll_fn(|task| self.poll_transfer(task))).await;
+            if received == Ok(BrokerInput::End) {
+                return true;
+            }
+            let is_late = received.is_err() || now() >= until;
+            match self.sending {
+                Sending::AwaitingPong(_) if is_late || !self.transport.awaits_pong() => {
+                    self.unsent.extend(self.transport.close_frame());
+                    self.sending = Sending::AwaitingClose(now() + FirstClose::BROKER_TIME);
+                }
+                Sending::AwaitingClose(_) if is_late => self.begin_close(FirstClose::Tidegate),
+                _ => yield_now().await,
+            }
         }
-        has_closed
+        false
     }
 
     async fn transfer_to_end(&mut self) {
-        while poll_fn(|task| self.poll_transfer(task)).await != Received::End {
+        while poll_fn(|task| self.poll_transfer(task)).await != BrokerInput::End {
             yield_now().await;
         }
     }
 
     /// Sends what it can, and reads once.
-    pub(super) fn poll_transfer(&mut self, task: &mut Context<'_>) -> Poll<Received> {
+    pub(super) fn poll_transfer(&mut self, task: &mut Context<'_>) -> Poll<BrokerInput> {
         if self.send(task).is_err() || self.unsent.len() > UNSENT_BYTES_MAX {
-            return Poll::Ready(Received::End);
+            return Poll::Ready(BrokerInput::End);
         }
         let Self { socket, transport, position, lost, has_disconnected, unsent, sending } = self;
         let mut read = |buffer: &mut [u8]| {
@@ -185,9 +201,9 @@ impl<S: HeldSocket> BrokerSocket<S> {
             let packets = match transport.read(&mut read, &mut scratch.inbound, &mut replies) {
                 Ok(packets) => packets,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
-                Err(_) => return Poll::Ready(Received::End),
+                Err(_) => return Poll::Ready(BrokerInput::End),
             };
-            if *sending == Sending::Open {
+            if matches!(sending, Sending::Open | Sending::AwaitingPong(_)) {
                 unsent.extend(replies);
             }
             let mut is_lost = false;
@@ -195,7 +211,7 @@ impl<S: HeldSocket> BrokerSocket<S> {
                 is_lost |= lost.include(&part);
                 *has_disconnected |= part.is_disconnect();
             });
-            Poll::Ready(if is_lost { Received::Unrepeatable } else { Received::Bytes })
+            Poll::Ready(if is_lost { BrokerInput::Unrepeatable } else { BrokerInput::Bytes })
         })
     }
 
@@ -222,16 +238,50 @@ mod tests {
     use super::*;
     use crate::goodbye::testing::{Letters, VirtualSocket, received};
     use tokio::io::{AsyncWriteExt as _, duplex};
+    use tokio::time::sleep_until;
+
+    /// What a broker gets that sends these bytes at these milliseconds and never closes, and for
+    /// how many milliseconds the connection lasts.
+    async fn parting(
+        first: FirstClose,
+        linger: Duration,
+        sends: &[(u64, &[u8])],
+    ) -> (String, u128) {
+        let (socket, broker) = duplex(64);
+        let (mut reader, mut writer) = tokio::io::split(broker);
+        let mut socket =
+            BrokerSocket::discarding(VirtualSocket(socket), Letters::boxed(true)).unwrap();
+        let began = now();
+        let part = async {
+            socket.part(first, linger).await;
+            (now() - began).as_millis()
+        };
+        let send = async {
+            for (at_ms, bytes) in sends {
+                sleep_until((began + Duration::from_millis(*at_ms)).into()).await;
+                writer.write_all(bytes).await.unwrap();
+            }
+        };
+        let (lasted_ms, (), letters) = tokio::join!(part, send, received(&mut reader));
+        (letters, lasted_ms)
+    }
 
     #[tokio::test(start_paused = true)]
-    async fn a_parting_connection_is_read_and_ends_after_a_second() {
-        let (socket, mut broker) = duplex(64);
-        let transport = Box::new(Letters { is_websocket: true });
-        let mut parting = BrokerSocket::discarding(VirtualSocket(socket), transport).unwrap();
-        let busy_broker = async {
-            broker.write_all(&[0; 1000]).await.unwrap();
-            received(&mut broker).await
-        };
-        assert_eq!(tokio::join!(parting.part(), busy_broker).1, "e1 .1");
+    async fn after_a_disconnect_a_busy_broker_is_read_and_has_a_second_to_close() {
+        let busy = [(0, &[0; 1000][..])];
+        for (linger_s, lasted_ms) in [(0, 1000), (30, 31_000)] {
+            let linger = Duration::from_secs(linger_s);
+            let outcome = parting(FirstClose::BrokerAfterDisconnect, linger, &busy).await;
+            assert_eq!(outcome, ("e1 .1".to_owned(), lasted_ms));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_close_frame_waits_for_the_pong_but_not_for_ever() {
+        for (answer, expected) in [(b"!", "?0 c0.2 e1.2 .1.2"), (b"m", "?0 c0.5 e1.5 .1.5")] {
+            let sends = [(100, &b"m"[..]), (200, answer)];
+            let outcome = parting(FirstClose::BrokerAfterCloseFrame, Duration::ZERO, &sends).await;
+            assert_eq!(outcome.0, expected);
+        }
     }
 }

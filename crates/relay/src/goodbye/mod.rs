@@ -23,6 +23,7 @@ mod transport;
 
 pub use broker_socket::LostMessages;
 pub use holds::{HeldConnection, HoldTicket, Holds, WillCollector};
+pub(crate) use parting::PartingConnection;
 pub use parting::Partings;
 pub use returns::{
     LinkSocket, Membership, PendingRelease, RELEASE_TIMEOUT, Returns, SuccessorLink, is_just_lost,
@@ -32,6 +33,7 @@ pub use tidegate_tier::wills::sessions::SessionsAway;
 pub use transport::{BoxedPermit, BrokerTransport, HeldSocket, SocketReader};
 
 use arc_swap::ArcSwap;
+use parting::PermitSource;
 use returns::ClientScan;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -42,6 +44,8 @@ use tokio_util::sync::CancellationToken;
 pub struct GoodbyeHost {
     /// Whether a client waits because the instance is at its limit of connections.
     pub has_waiting_client: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Acquires a permit of the limit of connections. `None`: the instance is full.
+    pub try_acquire_permit: Box<PermitSource>,
     /// Visits the keys and the age of each connection that a broker has accepted. May block.
     pub scan_clients: Box<ClientScan>,
 }
@@ -89,7 +93,7 @@ impl Goodbyes {
         Arc::new(Self {
             holds: Holds::spawn(Arc::clone(&returns), host.has_waiting_client),
             returns,
-            partings: Partings::new(tasks.clone()),
+            partings: Partings::new(tasks.clone(), host.try_acquire_permit),
             settings: ArcSwap::from_pointee(settings),
         })
     }
@@ -97,6 +101,11 @@ impl Goodbyes {
     /// The current settings.
     pub fn settings(&self) -> Arc<Settings> {
         self.settings.load_full()
+    }
+
+    /// Whether holds are on. Only then is a new connection prepared for one.
+    pub fn holds_wills(&self) -> bool {
+        !self.settings.load().hold.is_zero()
     }
 
     /// Applies the settings of a reload.

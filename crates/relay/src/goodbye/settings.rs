@@ -8,10 +8,11 @@ use tidegate_wire::mqtt::Pattern;
 const NEVER_HELD_TOPICS: [&str; 2] = ["spBv1.0/STATE/", "STATE/"];
 
 /// `[goodbye]`: how connections are closed on purpose, and whose wills are held.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// `hold`: how long the broker's connection is kept for a client with a will, 0s to 10m,
-    /// default 30s; 0s = never.
+    /// default 0s = never. No class of client is safe with a hold, because the will has to be
+    /// cancelled before the broker has judged the new login.
     pub hold: Duration,
     /// `disconnect`: MQTT 5.0 clients get a DISCONNECT with the reason; default false.
     pub disconnect: bool,
@@ -28,12 +29,6 @@ pub struct HoldException {
     pub client_id: Vec<Pattern>,
     /// `username`
     pub username: Vec<Pattern>,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self { hold: Duration::from_secs(30), disconnect: false, except: Vec::new() }
-    }
 }
 
 impl Settings {
@@ -69,7 +64,7 @@ mod tests {
                 ..HoldException::default()
             },
         ];
-        let settings = Settings { except, ..Settings::default() };
+        let settings = Settings { hold: Duration::from_secs(30), except, ..Settings::default() };
         for (topic, id, user, is_held) in [
             ("status", "meter", None, true),
             ("control/a/b", "meter", None, false),

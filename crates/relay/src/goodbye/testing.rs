@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 use tidegate_runtime::clock::now;
 use tidegate_wire::buffers::ReadBuffers;
-use tokio::io::{AsyncReadExt as _, DuplexStream};
+use tokio::io::{AsyncRead, AsyncReadExt as _, DuplexStream};
 use tokio::time::timeout;
 
 pub(super) struct VirtualSocket(pub(super) DuplexStream);
@@ -23,10 +23,18 @@ impl HeldSocket for VirtualSocket {
     }
 }
 
-/// Sends one letter for each packet, and one before the end of the stream.
+/// Sends one letter for each packet or frame, and one before the end of the stream. `?` is a
+/// WebSocket ping, and `!` the pong.
 #[derive(Debug)]
 pub(super) struct Letters {
-    pub(super) is_websocket: bool,
+    is_websocket: bool,
+    awaits_pong: bool,
+}
+
+impl Letters {
+    pub(super) fn boxed(is_websocket: bool) -> Box<dyn BrokerTransport> {
+        Box::new(Self { is_websocket, awaits_pong: false })
+    }
 }
 
 impl BrokerTransport for Letters {
@@ -36,6 +44,19 @@ impl BrokerTransport for Letters {
 
     fn disconnect(&mut self) -> Vec<u8> {
         b"d".to_vec()
+    }
+
+    fn websocket_ping(&mut self) -> Vec<u8> {
+        self.awaits_pong = true;
+        b"?".to_vec()
+    }
+
+    fn awaits_pong(&mut self) -> bool {
+        self.awaits_pong
+    }
+
+    fn close_frame(&mut self) -> Vec<u8> {
+        b"c".to_vec()
     }
 
     fn end(&mut self) -> Vec<u8> {
@@ -52,20 +73,23 @@ impl BrokerTransport for Letters {
         _: &mut ReadBuffers,
         _: &mut Vec<u8>,
     ) -> io::Result<Range<usize>> {
-        socket(&mut [0]).map(|_| 0..0)
+        let mut letter = [0];
+        socket(&mut letter)?;
+        self.awaits_pong &= letter != *b"!";
+        Ok(0..0)
     }
 }
 
 /// The letters that the broker gets up to the end of the stream, which is `.`, each with its
 /// second.
-pub(super) async fn received(broker: &mut DuplexStream) -> String {
+pub(super) async fn received(broker: &mut (impl AsyncRead + Unpin)) -> String {
     let begun = now();
     let mut letters = Vec::new();
     loop {
         let read =
             timeout(Duration::from_secs(60), broker.read_u8()).await.expect("the stream ends");
         let letter = read.map_or('.', char::from);
-        letters.push(format!("{letter}{}", (now() - begun).as_secs()));
+        letters.push(format!("{letter}{}", (now() - begun).as_secs_f64()));
         assert!(letters.len() < 10, "{letters:?}");
         if letter == '.' {
             return letters.join(" ");

@@ -23,6 +23,15 @@ pub trait BrokerTransport: Debug + Send {
     /// The bytes of a DISCONNECT.
     fn disconnect(&mut self) -> Vec<u8>;
 
+    /// The bytes of a WebSocket's ping frame.
+    fn websocket_ping(&mut self) -> Vec<u8>;
+
+    /// Whether the pong for [`Self::websocket_ping`] is still to be read.
+    fn awaits_pong(&mut self) -> bool;
+
+    /// The bytes of a WebSocket's close frame.
+    fn close_frame(&mut self) -> Vec<u8>;
+
     /// The last bytes before the end of the stream, such as the `close_notify` of TLS.
     fn end(&mut self) -> Vec<u8>;
 

@@ -224,6 +224,10 @@ impl Admission for AdmittedConnection {
         Some(Box::new(permit))
     }
 
+    fn pass_permit_on(&self) -> BoxedPermit {
+        Box::new(self.limits.instance.force_acquire())
+    }
+
     fn admits_to_memory(&self) -> bool {
         self.limits.instance.admits_to_memory()
     }

@@ -27,6 +27,9 @@ pub trait Admission {
     /// the instance is full.
     fn try_acquire_permit(&self) -> Option<BoxedPermit>;
 
+    /// A permit of the instance that takes the place of this one, which is about to be dropped.
+    fn pass_permit_on(&self) -> BoxedPermit;
+
     /// Whether `limits.memory` allows the TLS state of this client.
     fn admits_to_memory(&self) -> bool;
 

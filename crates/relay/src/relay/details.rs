@@ -2,7 +2,7 @@
 //! it between threads.
 
 use super::identity::{ClientNames, NameField};
-use crate::goodbye::Returns;
+use crate::goodbye::Goodbyes;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(super) struct Details {
     pub(super) level: Option<u8>,
     #[serde(default)]
     pub(super) session_and_will: SessionAndWill,
-    /// For a client that has a will, or may end the hold of one.
+    /// For a client whose will may be held, or that may end the hold of one.
     #[serde(flatten)]
     pub(super) will: Option<Box<WillRecord>>,
     /// An earlier release accepted the connection, and recorded neither its will's topic nor its
@@ -281,9 +281,10 @@ impl Details {
         }
     }
 
-    /// Adds the [`WillRecord`], if a hold may need it.
-    pub(super) fn record_will(&mut self, connect: &Connect<'_>, returns: &Returns) {
-        if connect.will.is_none() && !returns.is_any() {
+    /// Adds the [`WillRecord`], if a hold may need it, or a process that waits for the client.
+    pub(super) fn record_will(&mut self, connect: &Connect<'_>, goodbyes: &Goodbyes) {
+        let may_be_held = connect.will.is_some() && goodbyes.holds_wills();
+        if !may_be_held && !goodbyes.returns.is_any() {
             return;
         }
         let Connect { client_id, username, password, .. } = *connect;

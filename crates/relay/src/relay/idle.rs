@@ -147,14 +147,17 @@ pub(crate) fn plain(settings: &Settings) -> IdleTimeouts {
     IdleTimeouts { patience: timeout, ask_after: probe_after(settings, timeout) }
 }
 
-/// How long a client may be silent by its keep-alive; `None`: it has turned that off.
+/// How long a client may be silent by its keep-alive; `None`: it has turned that off, or nothing is
+/// known.
 ///
 /// `keep_alive_s` is `None` where tidegate does not read the CONNECT, as in TLS passthrough. Then
-/// it may be any that `idle_timeout` allows.
+/// `idle_timeout` stands in for it.
 pub(crate) fn allowed_silence(settings: &Settings, keep_alive_s: Option<u16>) -> Option<Duration> {
     let limit = keep_alive_limit(settings, keep_alive_s.unwrap_or(u16::MAX))?;
-    let timeout = idle_timeout(settings).filter(|_| keep_alive_s.is_none());
-    Some(timeout.map_or(limit, |timeout| timeout.min(limit)))
+    match keep_alive_s {
+        Some(_) => Some(limit),
+        None => Some(idle_timeout(settings)?.min(limit)),
+    }
 }
 
 /// Without TCP keepalive, time is the only criterion.
@@ -233,6 +236,7 @@ mod tests {
         let strict = Settings {
             idle: IdleRule::Strict,
             keep_alive_slack: Duration::from_secs(10),
+            idle_timeout: seconds(7200),
             ..Settings::default()
         };
         let never = Settings { idle_timeout: Duration::ZERO, ..strict.clone() };
@@ -256,13 +260,13 @@ mod tests {
     #[test]
     fn a_client_may_be_silent_for_its_keep_alive_or_for_the_idle_timeout_if_that_is_unknown() {
         let default = Settings::default();
-        let never = Settings { idle_timeout: Duration::ZERO, ..Settings::default() };
+        let timed = Settings { idle_timeout: seconds(7200), ..Settings::default() };
         for (settings, keep_alive_s, expected_s) in [
             (&default, Some(0), None),
             (&default, Some(60), Some(100)),
             (&default, Some(u16::MAX), Some(98312)),
-            (&default, None, Some(7200)),
-            (&never, None, Some(98312)),
+            (&default, None, None),
+            (&timed, None, Some(7200)),
         ] {
             let silence = allowed_silence(settings, keep_alive_s);
             assert_eq!(silence.map(|silence| silence.as_secs()), expected_s, "{keep_alive_s:?}");
@@ -271,7 +275,8 @@ mod tests {
 
     #[test]
     fn after_enhanced_authentication_the_idle_timeout_ends_no_keep_alive_early() {
-        let strict = Settings { idle: IdleRule::Strict, ..Settings::default() };
+        let strict =
+            Settings { idle: IdleRule::Strict, idle_timeout: seconds(7200), ..Settings::default() };
         for (keep_alive_s, expected_s) in [(0, 7200), (60, 7200), (14400, 21610)] {
             assert_eq!(authenticating(&strict, keep_alive_s).patience, Some(seconds(expected_s)));
             assert_eq!(authenticating(&Settings::default(), keep_alive_s).patience, None);
@@ -289,8 +294,10 @@ mod tests {
             assert_eq!((idle.patience, idle.ask_after), (None, Some(seconds(probe_after))));
             assert_eq!(idle.first_check(), Some(seconds(probe_after)));
         }
-        // Other protocols have no keep-alive, so the configured time applies.
-        assert_eq!(plain(&probe).patience, Some(probe.idle_timeout));
+        // Other protocols have no keep-alive, so only a configured time applies.
+        assert_eq!(plain(&probe).patience, None);
+        let timed = Settings { idle_timeout: seconds(7200), ..Settings::default() };
+        assert_eq!(plain(&timed).patience, Some(seconds(7200)));
         assert_eq!(plain(&probe).first_check(), Some(seconds(60)));
     }
 }

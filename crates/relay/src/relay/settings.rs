@@ -88,7 +88,7 @@ pub struct Settings {
     /// `keep_alive_slack`: added to that, so that the broker closes first and not tidegate; 0s to
     /// 10m, default 10s.
     pub keep_alive_slack: Duration,
-    /// `idle_timeout`: for `tcp`, and for MQTT clients with keep-alive 0; 1s to 30d, default 2h;
+    /// `idle_timeout`: for `tcp`, and for MQTT clients with keep-alive 0; 1s to 30d, default
     /// 0s = never.
     pub idle_timeout: Duration,
     /// `half_closed_timeout`: how long one side may continue after the other has closed; 100ms to
@@ -158,7 +158,7 @@ impl Default for Settings {
             without_broker: WithoutBroker::Close,
             keep_alive_factor: 1.5,
             keep_alive_slack: Duration::from_secs(10),
-            idle_timeout: Duration::from_secs(7200),
+            idle_timeout: Duration::ZERO,
             half_closed_timeout: Duration::from_secs(30),
             idle: IdleRule::Probe,
             slow_timeout: Duration::from_secs(30),

@@ -79,7 +79,7 @@ impl SocketlessListener {
         let accepted = self.enter(peer, now());
         let mut details = accepted.connection.details();
         details.record_connect(connect);
-        details.record_will(connect, &self.goodbyes.returns);
+        details.record_will(connect, &self.goodbyes);
         drop(details);
         accepted
     }

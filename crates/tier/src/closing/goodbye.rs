@@ -149,8 +149,14 @@ impl ClosingConnection {
 pub enum FirstClose {
     /// tidegate ends the stream at once.
     Tidegate,
-    /// tidegate ends the stream only if the broker has not within [`Self::BROKER_TIME`].
-    Broker,
+    /// The broker has got a DISCONNECT, and has [`Self::BROKER_TIME`] to close.
+    BrokerAfterDisconnect,
+    /// The broker gets a WebSocket close frame, which leaves the will in force, and then has
+    /// [`Self::BROKER_TIME`] to close.
+    ///
+    /// EMQX up to 5.9 drops the packets that it reads together with a close frame. So a WebSocket
+    /// ping goes first, whose pong shows that the broker has read the client's last packets.
+    BrokerAfterCloseFrame,
 }
 
 impl FirstClose {
@@ -158,11 +164,20 @@ impl FirstClose {
     /// likely to lose a session, and one that never closes delays a shutdown by this long.
     pub const BROKER_TIME: Duration = Duration::from_secs(1);
 
+    /// How long a close frame waits for the pong. The client's will is late by as much.
+    pub const PONG_TIME: Duration = Duration::from_millis(500);
+
     /// The server of a WebSocket closes first (RFC 6455 §7.1.1). EMQX before 6.1.1 relies on that:
-    /// if it is sending when the stream ends, it drops the DISCONNECT and the session, and
-    /// publishes the will. Without a DISCONNECT, only the end of the stream makes a broker close.
-    pub const fn of(is_websocket: bool, has_sent_disconnect: bool) -> Self {
-        if is_websocket && has_sent_disconnect { Self::Broker } else { Self::Tidegate }
+    /// if it is sending when the stream ends, it drops the session and a DISCONNECT before the end.
+    ///
+    /// `is_planned`: tidegate has closed the client on purpose. If a client ends by itself without
+    /// a DISCONNECT, its broker sees just that, as behind a plain proxy.
+    pub const fn of(is_websocket: bool, has_sent_disconnect: bool, is_planned: bool) -> Self {
+        match (is_websocket, has_sent_disconnect, is_planned) {
+            (true, true, _) => Self::BrokerAfterDisconnect,
+            (true, false, true) => Self::BrokerAfterCloseFrame,
+            _ => Self::Tidegate,
+        }
     }
 }
 

@@ -102,9 +102,12 @@ fn a_hold_begins_when_the_client_has_left_between_packets_and_without_a_disconne
 }
 
 #[test]
-fn a_broker_closes_first_only_after_a_disconnect_over_websocket() {
-    assert_eq!(FirstClose::of(true, true), FirstClose::Broker);
-    for (is_websocket, has_sent_disconnect) in [(true, false), (false, true), (false, false)] {
-        assert_eq!(FirstClose::of(is_websocket, has_sent_disconnect), FirstClose::Tidegate);
+fn a_websocket_broker_closes_first_after_a_disconnect_and_at_each_planned_close() {
+    for is_planned in [false, true] {
+        assert_eq!(FirstClose::of(true, true, is_planned), FirstClose::BrokerAfterDisconnect);
+        assert_eq!(FirstClose::of(false, true, is_planned), FirstClose::Tidegate);
+        assert_eq!(FirstClose::of(false, false, is_planned), FirstClose::Tidegate);
     }
+    assert_eq!(FirstClose::of(true, false, true), FirstClose::BrokerAfterCloseFrame);
+    assert_eq!(FirstClose::of(true, false, false), FirstClose::Tidegate);
 }

@@ -2,6 +2,7 @@
 
 use super::job::{JobPhase, JobProgress, JobVerdict};
 use super::level_plan::{LevelEndpoint, LevelObstacle, LevelPlan, REST};
+use super::return_time;
 use crate::endpoint::EndpointId;
 use crate::health::snapshot::EndpointState;
 use std::time::{Duration, Instant};
@@ -128,7 +129,7 @@ impl LevelBrake {
                 let have_moved = state.gained_since(&self.before) >= self.plan.connections;
                 if have_moved && away == 0 && held <= 0 && now >= since + COUNTED_AFTER {
                     JobPhase::Ended
-                } else if now < since + RECONNECT_TIME + longer {
+                } else if now < since + return_time(self.hold).max(RECONNECT_TIME + longer) {
                     JobPhase::AwaitingClients
                 } else if away > self.plan.connections / 2 + before / 100 {
                     self.rest(away, now)

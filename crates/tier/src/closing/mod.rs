@@ -26,3 +26,14 @@ pub mod table;
 pub mod unfit;
 pub mod unread;
 pub mod vanished;
+
+use std::time::Duration;
+
+/// How long `empty`, `level` and an old process wait for a closed client to come back. `hold` is
+/// `goodbye.hold`.
+///
+/// The wait is needed without holds, too: a session moves only when its client is back, and is lost
+/// if its broker is stopped before.
+pub fn return_time(hold: Duration) -> Duration {
+    hold.max(Duration::from_secs(30))
+}

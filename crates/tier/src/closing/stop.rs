@@ -8,16 +8,17 @@ use std::time::{Duration, Instant};
 /// The last clients are closed this long before the deadline.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// The time that a stop leaves between its last close and its deadline if `admission` slows it, so
+/// The time that a stop with holds leaves between its last close and its deadline if `admission` slows it, so
 /// that the last clients can come back and be admitted. Leaving a whole `goodbye.hold` would force
 /// the closes into less time, and the wills of clients that exceed the budget would be published
 /// anyway.
 const RETURN_TIME: Duration = Duration::from_secs(10);
 
-/// How long `admission` may stretch the closes of a stop that has this `time`, as in
-/// [`Stop::time`].
-pub fn time_for_admission(time: Duration) -> Duration {
-    time.saturating_sub(RETURN_TIME).max(time / 2)
+/// How long `admission` may stretch the closes of a stop that has this `time` and `hold`, as in
+/// [`Stop`].
+pub fn time_for_admission(time: Duration, hold: Duration) -> Duration {
+    let reserved = if hold.is_zero() { MARGIN } else { RETURN_TIME };
+    time.saturating_sub(reserved).max(time / 2)
 }
 
 /// An instance that is about to close all its connections.
@@ -29,7 +30,7 @@ pub struct Stop {
     pub rate: u32,
     /// From the first close until the deadline.
     pub time: Duration,
-    /// The time that a closed client needs to come back without its will.
+    /// The time that a closed client needs to come back without its will. Zero without holds.
     pub hold: Duration,
 }
 
@@ -73,7 +74,7 @@ mod tests {
     use crate::closing::table::{JobRequest, JobTable, STEP};
     use crate::fixtures::start;
 
-    /// With the default settings.
+    /// With holds, and otherwise the default settings.
     const fn stop(connections: usize) -> Stop {
         Stop {
             connections,
@@ -81,6 +82,13 @@ mod tests {
             time: Duration::from_secs(53),
             hold: Duration::from_secs(30),
         }
+    }
+
+    #[test]
+    fn a_stop_without_holds_uses_all_of_its_time() {
+        let stop = Stop { hold: Duration::ZERO, ..stop(26_000) };
+        assert_eq!((stop.hurries_over(), stop.connections_in_order()), (None, 26_000));
+        assert_eq!(time_for_admission(stop.time, stop.hold), Duration::from_secs(52));
     }
 
     /// The closes of each second until the deadline.
@@ -94,7 +102,7 @@ mod tests {
         let request = JobRequest {
             key: JobKey::new(JobCause::Drain),
             pace: stop.pace(start),
-            admission: AdmissionRule::FinishBy(start + time_for_admission(stop.time)),
+            admission: AdmissionRule::FinishBy(start + time_for_admission(stop.time, stop.hold)),
             connections: vec![(); stop.connections].into(),
             rule: (),
         };

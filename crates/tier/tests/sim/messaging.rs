@@ -10,7 +10,6 @@ use std::time::Duration;
 use tidegate_tier::members::codec;
 use tidegate_tier::members::gossiped::GossipedRecord;
 use tidegate_tier::members::protocol::{AddressedMessage, Message, Receipt};
-use tidegate_tier::members::record::FILLS_GAPS_ONCE;
 use tidegate_tier::members::timing::{pace, prompt_pace};
 use tidegate_tier::members::view::{ClusterView, Staleness};
 
@@ -77,14 +76,7 @@ impl World {
     fn send_all(&mut self, from: usize, messages: Vec<AddressedMessage>) {
         let start = self.instances[from].starts;
         let sent_ms = self.instances[from].clock.wall_ms(self.now);
-        for AddressedMessage { mut message, to } in messages {
-            if let Message::Push(update) = &mut message
-                && from < self.setup.older
-            {
-                for (_, record) in &mut update.pools {
-                    record.sections.retain(|(id, _)| *id != FILLS_GAPS_ONCE);
-                }
-            }
+        for AddressedMessage { message, to } in messages {
             let is_heartbeat = matches!(message, Message::Heartbeat(_));
             let bytes = if self.setup.counts_bytes { encoded_size(&message) } else { 0 };
             let message = Rc::new(message);
@@ -114,7 +106,6 @@ impl World {
         }
         process.wake_at = None;
         if process.protocol.send_heartbeat_if_due(time)
-            && !process.is_older
             && let Some(record) = process.protocol.take_gossip(at)
         {
             process.gossip.insert(index, Rc::new(record));
@@ -191,9 +182,7 @@ impl World {
             |record: &Rc<GossipedRecord>| (record.update.generation, record.update.sent_us);
         for (maker, record) in offered.into_iter().flatten() {
             if maker != to && process.gossip.get(&maker).map(version) < Some(version(&record)) {
-                if !process.is_older {
-                    process.protocol.receive_gossip((*record).clone(), now);
-                }
+                process.protocol.receive_gossip((*record).clone(), now);
                 process.gossip.insert(maker, record);
             }
         }

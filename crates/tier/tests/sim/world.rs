@@ -42,8 +42,6 @@ pub(crate) struct Setup {
     pub(crate) reconnect_ms: std::ops::Range<u64>,
     /// Without peers, each instance balances on its own.
     pub(crate) peers: bool,
-    /// How many instances, from the first one on, balance and gossip like release 0.2.0.
-    pub(crate) older: usize,
     /// Members that probe each endpoint; `None`: all.
     pub(crate) probers: Option<u32>,
     /// Interval between comparisons of the endpoints, which reduce the share of slow ones. `None`:
@@ -76,7 +74,6 @@ impl Setup {
             connack_timeout: Duration::from_secs(5),
             reconnect_ms: 1000..5000,
             peers: true,
-            older: 0,
             probers: None,
             evaluate_every: None,
             counts_bytes: false,

@@ -24,7 +24,7 @@ pub struct Frames {
     role: Role,
     peer_state: PeerCloseState,
     close_sent: bool,
-    /// A ping was sent, and nothing has been received since.
+    /// A ping was sent, and has no answer yet, see [`Self::ping`].
     is_ping_pending: bool,
 }
 
@@ -152,7 +152,7 @@ impl Frames {
     pub fn open(&mut self, data: &mut [u8], replies: &mut Vec<u8>) -> OpenedFrames {
         let mut opened = OpenedFrames::default();
         let mut at = 0;
-        self.is_ping_pending &= data.is_empty();
+        self.is_ping_pending &= data.is_empty() || matches!(self.role, Role::Client { .. });
         while at < data.len() && self.peer_state == PeerCloseState::Open {
             match &mut self.at.part {
                 FramePart::Header(header) => {
@@ -242,6 +242,7 @@ impl Frames {
     fn end(&mut self, kind: FrameKind, replies: &mut Vec<u8>) {
         let payload = std::mem::take(&mut self.at.control);
         if matches!(kind, FrameKind::Data | FrameKind::Pong) {
+            self.is_ping_pending &= kind == FrameKind::Data;
             return;
         }
         if kind == FrameKind::Ping {
@@ -274,13 +275,20 @@ impl Frames {
         self.close_sent = true;
     }
 
-    /// Sends a ping. Returns `false` if nothing was received since the last one.
+    /// Sends a ping. Returns `false` if the last one has no answer. A server takes any bytes for an
+    /// answer, because it asks whether its peer is alive. A client takes only a pong, because it
+    /// asks whether its peer has read all that was sent before.
     pub fn ping(&mut self, out: &mut Vec<u8>) -> bool {
         let was_pending = std::mem::replace(&mut self.is_ping_pending, true);
         if !was_pending {
             self.send_control(Opcode::Ping, &[], out);
         }
         !was_pending
+    }
+
+    /// Whether the last ping has no answer yet.
+    pub const fn is_ping_pending(&self) -> bool {
+        self.is_ping_pending
     }
 
     /// Whether a close frame was sent, after which nothing may follow.

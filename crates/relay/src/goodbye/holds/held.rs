@@ -4,7 +4,7 @@
 //! back.
 
 use super::HoldTicket;
-use crate::goodbye::broker_socket::{BrokerSocket, LostMessages, Received};
+use crate::goodbye::broker_socket::{BrokerInput, BrokerSocket, LostMessages};
 use crate::goodbye::transport::{BoxedPermit, BrokerTransport, HeldSocket};
 use std::future::poll_fn;
 use std::os::fd::OwnedFd;
@@ -121,15 +121,15 @@ async fn keep(
             }
             received = poll_fn(|task| broker.poll_transfer(task)) => {
                 match received {
-                    Received::End => return KeptUntil::BrokerClosed,
-                    Received::Bytes => {}
+                    BrokerInput::End => return KeptUntil::BrokerClosed,
+                    BrokerInput::Bytes => {}
                     // After a stall of this process, the client may be back without our
                     // knowing. Let the hold expire, so that the members are asked before the
                     // will is published.
-                    Received::Unrepeatable if returns.state.lock().holds.stall.has_stalled(now()) => {
+                    BrokerInput::Unrepeatable if returns.state.lock().holds.stall.has_stalled(now()) => {
                         expires_at = expires_at.map(|at| at.min(now()));
                     }
-                    Received::Unrepeatable => drop(returns.end_hold(number, HoldEnding::Will)),
+                    BrokerInput::Unrepeatable => drop(returns.end_hold(number, HoldEnding::Will)),
                 }
                 yield_now().await;
             }
@@ -160,7 +160,7 @@ mod tests {
         let (socket, broker) = duplex(64);
         let connection = HeldConnection {
             socket: VirtualSocket(socket),
-            transport: Box::new(Letters { is_websocket }),
+            transport: Letters::boxed(is_websocket),
             keep_alive: Duration::from_secs(keep_alive_s),
             position: Framer::begin(),
             lost: LostMessages::None,
@@ -185,10 +185,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_disconnect_over_websocket_leaves_the_broker_a_second_to_close() {
+    async fn only_a_websocket_broker_has_a_second_to_close_first() {
         for (is_websocket, ending, expected) in [
             (true, HoldEnding::Disconnect, "d0 e1 .1"),
-            (true, HoldEnding::Will, "e0 .0"),
+            (true, HoldEnding::Will, "?0 c0.5 e1.5 .1.5"),
+            (false, HoldEnding::Will, "e0 .0"),
             (false, HoldEnding::Disconnect, "d0 e0 .0"),
         ] {
             let holds = holds();

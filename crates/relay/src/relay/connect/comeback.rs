@@ -1,5 +1,5 @@
-//! Ends the hold of a client that comes back after a planned close. See [`tidegate_tier::wills`]
-//! for the rule.
+//! Reports a client that comes back after a planned close, and ends its hold if it has one. See
+//! [`tidegate_tier::wills`] for the rule.
 
 use super::dialer::{FoundBroker, KeepAlive};
 use super::pending_client::JoinRefusal;
@@ -120,6 +120,10 @@ impl ComebackState {
         });
         let is_cancelled =
             *parse_mqtt && self.report(stage, &goodbyes.returns, origin, &guard.connection);
+        if stage.is_some() && !goodbyes.holds_wills() {
+            // Only this report has needed the record.
+            guard.connection.details().will = None;
+        }
         if let Err(JoinRefusal { end, .. }) = outcome
             && is_cancelled
         {

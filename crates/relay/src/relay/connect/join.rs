@@ -232,7 +232,7 @@ pub(crate) async fn establish(
         if let KeepAlive::Server(Some(seconds)) = keep_alive {
             details.keep_alive_s = seconds;
         }
-        boundaries = Boundaries::of(&details);
+        boundaries = Boundaries::of(&details, &guard.context.goodbyes, broker.framing().is_some());
         let mut untracked = Framer::untracked();
         let client = boundaries.client.as_mut().unwrap_or(&mut untracked);
         if let Some(subscription) = client.pass_from_client(&leftover) {

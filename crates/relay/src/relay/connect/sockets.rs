@@ -60,7 +60,7 @@ impl BrokerLink for SocketLink {
 
     fn close_sending(&mut self) {
         // The end must be sent now, even if the broker has not taken all before it.
-        if self.stream.poll_shutdown().is_pending() {
+        if !self.stream.is_left_to_broker(false) && self.stream.poll_shutdown().is_pending() {
             let _failed = self.stream.socket().shut_down();
         }
     }
@@ -71,10 +71,13 @@ impl BrokerLink for SocketLink {
     }
 
     fn leave(&mut self, partings: &Partings) {
-        if self.stream.awaits_close()
-            && let Ok((socket, layers)) = self.stream.detach()
-        {
-            return partings.part_unread(socket, Box::new(layers));
+        if self.stream.is_left_to_broker(false) && !self.stream.peer_has_closed() {
+            if let Some(permit) = partings.try_acquire_permit()
+                && let Ok((socket, layers)) = self.stream.detach()
+            {
+                return partings.part_unread(socket, Box::new(layers), permit);
+            }
+            let _best_effort = self.stream.poll_shutdown();
         }
         // The socket may outlive this connection, so it must not wake the worker any more.
         self.stream.socket().unwatch();

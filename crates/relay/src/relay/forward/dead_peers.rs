@@ -1,8 +1,8 @@
 //! Finds peers that are gone without closing, or that do not read.
 //!
-//! A device may sleep, and a subscriber may read very slowly, for as long as its keep-alive allows.
-//! So the defaults of `tcp_keepalive` and `slow_timeout` close no client before that has run out.
-//! Values that the operator has set apply as they are.
+//! A device may sleep, a broker's host may pause, and a subscriber may read very slowly, for as
+//! long as the client's keep-alive allows. So the defaults of `tcp_keepalive` and `slow_timeout`
+//! close neither side before that has run out. Values that the operator has set apply as they are.
 
 use super::Relay;
 use crate::reactor::Side;
@@ -24,6 +24,10 @@ use tidegate_tier::sockets::memory::{BufferHolder, PAGE_BYTES};
 /// A client that has taken nothing for this long is shown to operators.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 
+/// How long a peer may leave probes unanswered if the keep-alive is 0 or unknown. Without a limit,
+/// the connections of dead devices would pile up. Linux by itself sends no probe before this time.
+const SILENCE_WITHOUT_KEEP_ALIVE: Duration = Duration::from_secs(2 * 3600);
+
 /// What detects a peer that is gone without closing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeadPeerWatch {
@@ -41,12 +45,11 @@ impl Relay {
     #[inline(never)]
     pub(super) fn enable_keep_alive(&mut self) {
         let before = std::mem::replace(&mut self.watch, DeadPeerWatch::Kernel);
-        let (Some(of_client), Some(usual)) = (self.client_keep_alive(), self.usual_keep_alive())
-        else {
+        let Some(usual) = self.usual_keep_alive() else {
             return;
         };
         let starter = self.probe_starter();
-        self.client.keep_alive(of_client.started_by(starter));
+        self.client.keep_alive(usual.started_by(starter));
         self.broker.keep_alive(usual.started_by(starter));
         self.guard.connection.host.resume(self.broker.socket(), Some(usual), starter);
         if before == DeadPeerWatch::Off {
@@ -70,7 +73,7 @@ impl Relay {
     /// Starts the probe of one side if it is due. `None`: this side needs no further turn.
     pub(crate) fn take_keep_alive_turn(&self, side: Side) -> Option<KeepaliveTurn> {
         let (stream, mut keepalive) = match side {
-            Side::Client => (&self.client, self.client_keep_alive()?),
+            Side::Client => (&self.client, self.usual_keep_alive()?),
             Side::Broker => {
                 (&self.broker, self.guard.connection.host.keepalive(self.usual_keep_alive())?)
             }
@@ -89,14 +92,10 @@ impl Relay {
         self.guard.context.registry.keepalive.starter(self.guard.connection.waker.key)
     }
 
-    /// The keepalive that the broker's socket has while its host is not asked.
+    /// The keepalive of the client's socket, and of the broker's while its host is not asked.
     pub(super) fn usual_keep_alive(&self) -> Option<TcpKeepalive> {
         let idle_s = self.keep_alive_s.filter(|_| self.watch != DeadPeerWatch::Off)?;
-        Some(TcpKeepalive::after(Duration::from_secs(idle_s.get().into())))
-    }
-
-    fn client_keep_alive(&self) -> Option<TcpKeepalive> {
-        let usual = self.usual_keep_alive()?;
+        let usual = TcpKeepalive::after(Duration::from_secs(idle_s.get().into()));
         let silence =
             silence_despite_probes(&self.guard.context.settings, self.mqtt_keep_alive_s());
         Some(silence.map_or(usual, |silence| usual.allowing(silence)))
@@ -107,6 +106,7 @@ impl Relay {
     pub(super) fn end_keep_alive(&self) {
         if self.watch != DeadPeerWatch::Off {
             let _failed = clear_long_user_timeout(self.client.socket());
+            let _failed = clear_long_user_timeout(self.broker.socket());
         }
     }
 
@@ -204,10 +204,12 @@ impl Relay {
     }
 }
 
-/// How long a client may leave TCP keepalive probes unanswered. `None`: `tcp_keepalive` alone
+/// How long either side may leave TCP keepalive probes unanswered. `None`: `tcp_keepalive` alone
 /// decides.
 fn silence_despite_probes(settings: &Settings, keep_alive_s: Option<u16>) -> Option<Duration> {
-    idle::allowed_silence(settings, keep_alive_s).filter(|_| !settings.is_tcp_keepalive_set)
+    let silence =
+        idle::allowed_silence(settings, keep_alive_s).unwrap_or(SILENCE_WITHOUT_KEEP_ALIVE);
+    (!settings.is_tcp_keepalive_set).then_some(silence)
 }
 
 /// How long a slow connection may forward nothing in either direction. `None`: without a keep-alive
@@ -239,6 +241,16 @@ mod tests {
         let probes = Settings { is_tcp_keepalive_set: true, ..Settings::default() };
         assert_eq!(silence_while_slow(&probes, Some(60), false), limit);
         assert_eq!(silence_despite_probes(&probes, Some(60)), None);
+    }
+
+    #[test]
+    fn without_a_keep_alive_a_peer_that_answers_stays_and_another_one_gets_two_hours() {
+        let settings = Settings::default();
+        for keep_alive_s in [Some(0), None] {
+            assert_eq!(silence_while_slow(&settings, keep_alive_s, false), None);
+            let silence = silence_despite_probes(&settings, keep_alive_s);
+            assert_eq!(silence, Some(Duration::from_secs(7200)));
+        }
     }
 
     #[test]

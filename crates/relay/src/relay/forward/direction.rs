@@ -16,7 +16,7 @@ use crate::relay::position::DisconnectHint;
 use std::io;
 use std::task::{Poll, ready};
 use tidegate_runtime::close_reason::CloseReason;
-use tidegate_tier::closing::goodbye::{Flow, FlowState, PacketPosition};
+use tidegate_tier::closing::goodbye::{FirstClose, Flow, FlowState, PacketPosition};
 use tidegate_tier::sockets::reset::SentPackets;
 use tidegate_wire::buffers::{ReadBuffers, Scratch, with_scratch};
 use tidegate_wire::mqtt::DISCONNECT;
@@ -70,6 +70,8 @@ pub(crate) struct Direction {
     /// What was forwarded since [`Self::take_moved`]. A broker's packets all count as settled.
     moved: SentPackets,
     has_discarded: bool,
+    /// See [`Self::take_deferred_end`].
+    is_end_deferred: bool,
     /// The position in the source's packets, see [`super::goodbye`].
     position: Framer,
 }
@@ -85,6 +87,8 @@ pub(crate) struct EndConditions {
     pub(crate) awaits_reply: bool,
     /// What was planned for the broker, see [`Direction::goodbye`].
     pub(crate) goodbye: BrokerGoodbye,
+    /// A planned close has begun.
+    pub(crate) is_planned: bool,
 }
 
 impl Direction {
@@ -97,6 +101,7 @@ impl Direction {
             buffers: KernelBuffers::default(),
             moved: SentPackets::None,
             has_discarded: false,
+            is_end_deferred: false,
             position: position.unwrap_or_else(Framer::untracked),
         }
     }
@@ -175,6 +180,17 @@ impl Direction {
         self.has_discarded
     }
 
+    /// Whether the source has ended or was cut off, and the sink does not know that yet.
+    pub(crate) const fn is_ending(&self) -> bool {
+        matches!(self.state, State::SourceEnded | State::Cut)
+    }
+
+    /// Whether the end of the sink's stream was not sent, because both sockets were about to be
+    /// closed. If they are not, the caller has to send it.
+    pub(crate) const fn take_deferred_end(&mut self) -> bool {
+        std::mem::replace(&mut self.is_end_deferred, false)
+    }
+
     pub(crate) fn is_over(&self) -> bool {
         self.state == State::Over
     }
@@ -243,15 +259,19 @@ impl Direction {
                 return Poll::Ready(flushed.map(|()| 0).map_err(DirectionEvent::SinkFailed));
             }
         }
+        if sink.first_close(conditions.is_planned) != FirstClose::Tidegate {
+            // When all is sent, the relay ends and leaves the close to the broker.
+            let Err(error) = ready!(sink.poll_flush()) else { return Poll::Pending };
+            self.state = State::Over;
+            return Poll::Ready(Err(DirectionEvent::SinkFailed(error)));
+        }
         let no_reply_due = self.disconnect_hint == DisconnectHint::Disconnect
             || !conditions.awaits_reply && self.moved == SentPackets::None;
         let close_follows = conditions.other_is_over || conditions.may_close && no_reply_due;
-        let closed = if close_follows && !sink.has_close_message() {
-            sink.poll_flush()
-        } else {
-            sink.poll_shutdown()
-        };
-        self.state = match ready!(closed) {
+        let is_deferred = close_follows && !sink.has_close_message();
+        let closed = ready!(if is_deferred { sink.poll_flush() } else { sink.poll_shutdown() });
+        self.is_end_deferred = is_deferred;
+        self.state = match closed {
             Ok(()) if self.state == State::Cut => State::Discarding,
             Ok(()) => State::Over,
             Err(error) => {

@@ -8,11 +8,12 @@
 //!    lost. It ends at once for a member of a share group, and if there is a will, which must come
 //!    before the client is back.
 //! 4. The broker gets a DISCONNECT if the client has no will, so that it sees no failure. Otherwise
-//!    its connection is held ([`crate::goodbye::Holds`]), or just ends.
+//!    its connection is held ([`crate::goodbye::Holds`]), or ends. A WebSocket broker closes first
+//!    ([`crate::goodbye::Partings`]).
 //!
-//! For this, both directions are followed packet by packet. MQTT 3.x clients without a will are not
-//! followed: a broker treats the end of their connection like a DISCONNECT. [`ClosingConnection`]
-//! decides the steps; this file takes them, and keeps the time.
+//! For a DISCONNECT or a hold, both directions are followed packet by packet, see
+//! [`Boundaries::of`]. [`ClosingConnection`] decides the steps; this file takes them, and keeps the
+//! time.
 
 use super::Relay;
 use super::direction::{BrokerGoodbye, RelayPath};
@@ -29,6 +30,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::goodbye::{CloseKind, CloseStep, ClosingConnection, HoldStage};
+use tidegate_tier::closing::return_time;
 use tidegate_tier::wills::ClosedClient;
 use tidegate_tier::wills::table::HoldOutcome;
 use tidegate_wire::buffers::with_scratch;
@@ -45,8 +47,13 @@ pub(crate) const WILL_PROPAGATION: Duration = Duration::from_millis(250);
 impl Boundaries {
     /// The positions in both streams when forwarding begins: after the CONNECT and before the
     /// CONNACK.
-    pub(crate) fn of(details: &Details) -> Self {
-        let is_followed = details.is_mqtt_5() || details.session_and_will.will_delay_s().is_some();
+    ///
+    /// Following packets rules out most splicing, so an MQTT 3.x client is followed only if its
+    /// will may be held, or if it has none and its broker needs a DISCONNECT to close first.
+    pub(crate) fn of(details: &Details, goodbyes: &Goodbyes, is_broker_websocket: bool) -> Self {
+        let has_will = details.session_and_will.will_delay_s().is_some();
+        let is_followed = details.is_mqtt_5()
+            || if has_will { goodbyes.holds_wills() } else { is_broker_websocket };
         let begin = is_followed.then(Framer::begin);
         Self { client: begin, broker: begin }
     }
@@ -149,7 +156,12 @@ impl Connection {
         let session = details.keys(self.origin()).id.zip(details.endpoint).filter(|_| is_awaited);
         drop(details);
         if let Some((id, endpoint)) = session {
-            goodbyes.returns.expect_session(id, endpoint, self.accepted, settings.hold);
+            goodbyes.returns.expect_session(
+                id,
+                endpoint,
+                self.accepted,
+                return_time(settings.hold),
+            );
         }
         let pool = &self.origin().pool;
         let client =
@@ -372,7 +384,9 @@ impl Relay {
         }
         // Close the broker's connection and free its slot before the ticket is dropped, which lets
         // the client's next CONNECT go on. The will must come before that CONNECT.
-        let _best_effort = self.broker.poll_shutdown();
+        if !self.broker.is_left_to_broker(true) {
+            let _best_effort = self.broker.poll_shutdown();
+        }
         self.slot = None;
         ticket.outcome = (!self.disconnect_sent()).then_some(HoldOutcome::Published);
     }

@@ -47,7 +47,7 @@ impl TransportLayers {
 
     /// The closing messages of WebSocket and TLS.
     pub(super) fn seal_end(&mut self) -> io::Result<Vec<u8>> {
-        let closing = self.framing().map_or_else(Vec::new, Framing::close);
+        let closing = self.framing().map_or_else(Vec::new, Framing::close_with_stream);
         let mut end = if closing.is_empty() { closing } else { self.seal(&closing)? };
         if let Some(tls) = self.tls() {
             tls.send_close_notify(&mut end);
@@ -69,6 +69,20 @@ impl BrokerTransport for TransportLayers {
 
     fn disconnect(&mut self) -> Vec<u8> {
         self.seal_packet(DISCONNECT)
+    }
+
+    fn websocket_ping(&mut self) -> Vec<u8> {
+        let frame = self.framing().and_then(Framing::ping).unwrap_or_default();
+        self.seal(&frame).unwrap_or_default()
+    }
+
+    fn awaits_pong(&mut self) -> bool {
+        self.framing().is_some_and(|framing| framing.is_ping_pending())
+    }
+
+    fn close_frame(&mut self) -> Vec<u8> {
+        let frame = self.framing().map(Framing::close).unwrap_or_default();
+        self.seal(&frame).unwrap_or_default()
     }
 
     fn end(&mut self) -> Vec<u8> {

@@ -1,8 +1,8 @@
 //! Forwards bytes in both directions, in one task, until the connection ends.
 //!
 //! A connection ends in order when both sides have closed, at once after a DISCONNECT, because then
-//! no answer is expected, or by a failure. After a DISCONNECT over WebSocket, the broker closes its
-//! connection first. If one side fails, the other one still gets everything
+//! no answer is expected, or by a failure. A WebSocket broker may be left to close first, after the
+//! relay has ended. If one side fails, the other one still gets everything
 //! that was received before, and time to read it: closing a socket with unread input makes the
 //! kernel send a reset, which can overtake the last bytes. The same applies when tidegate ends the
 //! connection, as in a drain.
@@ -31,6 +31,7 @@ use super::kernel::info::TransferInfo;
 use super::kernel::reset_on_close;
 use super::migration::{MigratedConnection, Sockets};
 use super::position::{Boundaries, DisconnectHint, RelayPosition};
+use crate::goodbye::PartingConnection;
 use dead_peers::DeadPeerWatch;
 use direction::{BrokerGoodbye, Direction, DirectionEvent, EndConditions, ForwardEnv, RelayPath};
 use goodbye::Leaving;
@@ -152,10 +153,11 @@ impl Relay {
             let has_migrated = self.guard.connection.has_requests() && self.try_migrate(admitted);
             return if has_migrated { Poll::Ready(()) } else { Poll::Pending };
         };
+        let is_planned = self.leaving.is_some();
         self.close_or_hold_broker(admitted);
         self.end_keep_alive();
-        if self.broker.awaits_close() {
-            self.leave_close_to_broker(admitted);
+        if self.broker.is_left_to_broker(is_planned) && !self.broker.peer_has_closed() {
+            self.leave_close_to_broker(is_planned, admitted);
         }
         if end.reason == CloseReason::SlowConsumer {
             self.drop_unsent();
@@ -167,16 +169,27 @@ impl Relay {
         Poll::Ready(())
     }
 
-    /// Keeps the broker's connection open beyond this relay, unless the instance is full or the
-    /// DISCONNECT is still buffered here.
+    /// Keeps the broker's connection open beyond this relay, in the place that the relay has had
+    /// within the limit of connections.
     #[cold]
-    fn leave_close_to_broker(&mut self, admitted: Option<&impl Admission>) {
-        if self.broker.unsent() == 0
-            && let Some(permit) = admitted.and_then(Admission::try_acquire_permit)
-            && let Ok((socket, layers)) = self.broker.detach()
-        {
-            self.guard.context.goodbyes.partings.part(socket, Box::new(layers), permit);
-        }
+    fn leave_close_to_broker(&mut self, is_planned: bool, admitted: Option<&impl Admission>) {
+        let first_close = self.broker.first_close(is_planned);
+        let Ok((socket, layers)) = self.broker.detach() else {
+            return;
+        };
+        let context = &self.guard.context;
+        let may_be_unread = !is_planned && !self.sent_little();
+        context.goodbyes.partings.part(PartingConnection {
+            socket,
+            transport: Box::new(layers),
+            first_close,
+            linger: if may_be_unread {
+                context.settings.half_closed_timeout
+            } else {
+                Duration::ZERO
+            },
+            permit: admitted.map(Admission::pass_permit_on),
+        });
     }
 
     /// Moves to another process if that was requested and nothing is buffered. `true`: it is over
@@ -278,9 +291,12 @@ impl Relay {
         if self.up.is_over() && self.down.is_over() {
             return Poll::Ready(self.conclude());
         }
-        if self.is_finished() {
-            self.send_close();
-            return Poll::Ready(self.conclude());
+        if self.up.has_ended() || self.down.has_ended() {
+            if self.is_finished() {
+                self.send_close();
+                return Poll::Ready(self.conclude());
+            }
+            self.send_deferred_ends();
         }
         if self.guard.has_end() && !self.phase.is_lingering() && self.leaving.is_none() {
             self.phase.linger();
@@ -359,6 +375,7 @@ impl Relay {
                 may_close: is_mqtt && self.client.unsent() == 0 && self.sent_little(),
                 awaits_reply: self.awaits_reply,
                 goodbye: self.goodbye(),
+                is_planned: self.leaving.is_some(),
             },
             // A broker that has closed waits for no answer.
             RelayPath::ToClient => EndConditions {
@@ -366,6 +383,7 @@ impl Relay {
                 may_close: false,
                 awaits_reply: true,
                 goodbye: BrokerGoodbye::End,
+                is_planned: false,
             },
         };
         let (direction, source, sink) = match path {
@@ -445,17 +463,28 @@ impl Relay {
 
     /// Whether one side has closed, no answer is expected and nothing is buffered. Then both
     /// sockets can be closed. Nothing is unread either, or the directions would not be waiting,
-    /// so both sides see an orderly end.
-    #[inline]
+    /// so both sides see an orderly end. It is also finished if only the broker's close is left.
     fn is_finished(&self) -> bool {
-        if !self.up.has_ended() && !self.down.has_ended() {
-            return false;
+        if self.up.is_ending() && self.broker.is_left_to_broker(self.leaving.is_some()) {
+            return true;
         }
         let one_has_closed = self.up.has_ended() && (self.disconnect_sent() || !self.awaits_reply)
             || self.down.has_ended() && self.disconnect_sent();
         let is_flushed = self.client.unsent() == 0 && self.broker.unsent() == 0;
         let has_violated = self.client.is_broken() || self.breach().is_some();
         one_has_closed && self.is_mqtt() && is_flushed && self.sent_little() && !has_violated
+    }
+
+    /// The connection goes on, so a side that waits for the end of its stream must get it now.
+    fn send_deferred_ends(&mut self) {
+        for (direction, sink) in
+            [(&mut self.up, &mut self.broker), (&mut self.down, &mut self.client)]
+        {
+            if direction.take_deferred_end() {
+                // Nothing is buffered, so this does not wait. The next read reports a failure.
+                let _failed = sink.poll_shutdown();
+            }
+        }
     }
 
     fn breach(&self) -> Option<Breach> {

@@ -18,6 +18,7 @@ use std::os::fd::OwnedFd;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
+use tidegate_tier::closing::goodbye::FirstClose;
 use tidegate_tls::TlsState;
 use tidegate_wire::buffers::{Payload, ReadBuffers, with_scratch};
 use tidegate_wire::websocket::{CloseCode, SourceBacklog};
@@ -199,7 +200,7 @@ impl Stream {
         Ok(())
     }
 
-    /// The socket and the layers of a broker's connection, for the thread of the holds. Nothing may
+    /// The socket and the layers of a broker's connection, for a hold or a parting. Nothing may
     /// be read or sent on this stream any more.
     pub(crate) fn detach(&mut self) -> io::Result<(OwnedFd, TransportLayers)> {
         let socket = self.socket.duplicate()?;
@@ -356,15 +357,7 @@ impl Stream {
     }
 
     /// Closes the sending direction in order, with `close_notify`, and a close frame for a client.
-    /// If [`Self::awaits_close`], it only sends what is buffered, and takes no more data.
     pub(crate) fn poll_shutdown(&mut self) -> Poll<io::Result<()>> {
-        if let Some(framing) = self.transport.framing()
-            && framing.is_to_close_first()
-        {
-            let close_frame = framing.close();
-            debug_assert!(close_frame.is_empty());
-            return self.poll_flush();
-        }
         let goodbye = self.transport.seal_end()?;
         let Self { socket, out, .. } = self;
         if !goodbye.is_empty() {
@@ -379,10 +372,15 @@ impl Stream {
         Poll::Ready(socket.shut_down())
     }
 
-    /// Whether the peer is a broker that is to close first, and has not. Such a stream is not
-    /// dropped, but detached and left to the broker.
-    pub(crate) fn awaits_close(&self) -> bool {
-        self.framing().is_some_and(Framing::is_to_close_first) && !self.peer_has_closed()
+    /// Whether the peer is a broker that is to close first, if nothing more is sent. Such a stream
+    /// is not shut down, but detached and left to [`crate::goodbye::Partings`].
+    pub(crate) fn first_close(&self, is_planned: bool) -> FirstClose {
+        self.framing().map_or(FirstClose::Tidegate, |framing| framing.first_close(is_planned))
+    }
+
+    /// Whether the peer is a broker that is to close first, and has been sent everything.
+    pub(crate) fn is_left_to_broker(&self, is_planned: bool) -> bool {
+        self.first_close(is_planned) != FirstClose::Tidegate && self.unsent() == 0
     }
 
     pub(crate) fn keep_alive(&self, keepalive: TcpKeepalive) {

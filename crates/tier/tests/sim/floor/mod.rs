@@ -271,7 +271,6 @@ impl<'a> Run<'a> {
 fn start(scenario: &Scenario) -> World {
     let mut setup = Setup::new(scenario.instances, scenario.weights.len(), scenario.seed);
     setup.weights.clone_from(&scenario.weights);
-    setup.older = scenario.older;
     let mut world = World::new(setup);
     world.network = scenario.network();
     if !world.network.cuts.is_empty() {
@@ -411,7 +410,6 @@ fn broker_comes_back(seed: u64, steps: Vec<Step>) -> Scenario {
         delay: Duration::from_millis(1),
         loss_percent: 0,
         paths: Paths::Equal,
-        older: 0,
         connected: 300,
         start: Start::WasDown,
         steps,

@@ -1,4 +1,4 @@
-//! Tests: the floor with a distant instance, with broken paths, and beside an older release.
+//! Tests: the floor with a distant instance, and with broken paths.
 
 use super::scenario::{Instances, Paths, Scenario, Start, Step};
 use super::{Run, SEEDS, Tally, assert_only_listed_seeds_miss, broker_comes_back};
@@ -15,8 +15,8 @@ fn a_flaw_of_the_network_seldom_leaves_the_brokers_less_level_than_independent_p
     let all = seeds.play(|seed| Run::play(&Scenario::generate_with_flaw(seed)));
     let mut by_kind = BTreeMap::<&str, Tally>::new();
     for (seed, outcomes) in &all {
-        let Scenario { paths, older, .. } = Scenario::generate_with_flaw(*seed);
-        let tally = by_kind.entry(if older > 0 { "With 0.2.0" } else { paths.into() }).or_default();
+        let Scenario { paths, .. } = Scenario::generate_with_flaw(*seed);
+        let tally = by_kind.entry(paths.into()).or_default();
         for outcome in outcomes {
             tally.add(*seed, outcome.clone());
         }

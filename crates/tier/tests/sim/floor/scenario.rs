@@ -21,8 +21,6 @@ pub(super) struct Scenario {
     pub(super) delay: Duration,
     pub(super) loss_percent: u8,
     pub(super) paths: Paths,
-    /// How many instances, from the first one on, run release 0.2.0.
-    pub(super) older: usize,
     /// Clients that are connected at the start, evenly over the instances.
     pub(super) connected: u32,
     pub(super) start: Start,
@@ -131,7 +129,6 @@ impl Scenario {
             delay: Duration::from_micros(log_uniform(rng, delay_us).into()),
             loss_percent: if rng.u8(..5) == 0 { rng.u8(1..=10) } else { 0 },
             paths: Paths::Equal,
-            older: 0,
             connected: if rng.u8(..8) == 0 { 0 } else { log_uniform(rng, 30..=10_000) },
             start: [Start::Served, Start::WasDrained, Start::WasDown][rng.usize(..3)],
             steps: (0..rng.u8(1..=8)).flat_map(|_| steps(rng, instances)).collect(),
@@ -157,8 +154,9 @@ impl Scenario {
         let distant = Paths::OneDistant(millis(rng, 10..=150));
         let paths =
             [distant, distant, Paths::OneBroken, Paths::OneApart, Paths::Chain][rng.usize(..5)];
-        let older = if rng.u8(..4) == 0 { rng.usize(1..instances) } else { 0 };
-        let mut scenario = Self { instances, paths, older, ..Self::generate(seed) };
+        // The recorded seeds would give other scenarios without these draws.
+        let _unused = (rng.u8(..4) == 0).then(|| rng.usize(1..instances));
+        let mut scenario = Self { instances, paths, ..Self::generate(seed) };
         if rng.bool() {
             let gap = log_uniform(rng, 30..=600);
             scenario.connected = gap * u32::try_from(scenario.weights.len() - 1).expect("few");
@@ -220,7 +218,6 @@ impl Scenario {
         add(self.instances > 1, &|it| it.instances -= 1);
         add(self.weights.len() > 2, &|it| it.weights.truncate(it.weights.len() - 1));
         add(self.weights.iter().any(|weight| *weight > 1), &|it| it.weights.fill(1));
-        add(self.older > 0, &|it| it.older = 0);
         add(self.paths != Paths::Equal, &|it| it.paths = Paths::Equal);
         add(self.loss_percent > 0, &|it| it.loss_percent = 0);
         add(self.delay > Duration::from_millis(1), &|it| it.delay /= 2);
@@ -271,23 +268,10 @@ fn millis(rng: &mut Rng, range: RangeInclusive<u32>) -> Duration {
 
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            seed,
-            instances,
-            weights,
-            delay,
-            loss_percent,
-            paths,
-            older,
-            connected,
-            start,
-            steps,
-        } = self;
+        let Self { seed, instances, weights, delay, loss_percent, paths, connected, start, steps } =
+            self;
         writeln!(f, "seed {seed}: {instances} instances, brokers with weights {weights:?}")?;
-        writeln!(
-            f,
-            "  delay {delay:?}, loss {loss_percent} %, paths {paths:?}, {older} of release 0.2.0"
-        )?;
+        writeln!(f, "  delay {delay:?}, loss {loss_percent} %, paths {paths:?}")?;
         writeln!(f, "  {connected} clients are connected; the first broker: {start:?}")?;
         let named = |at: &Instances| -> Vec<_> {
             (0..at.count.min(*instances)).map(|nth| (at.first + nth) % instances).collect()

@@ -134,7 +134,7 @@ fn handle_connect(
 ) -> Result<(), JoinRefusal> {
     record_connect(guard, connect);
     route::by_rules(client, guard)?;
-    guard.connection.details().record_will(connect, &guard.context.goodbyes.returns);
+    guard.connection.details().record_will(connect, &guard.context.goodbyes);
     client.connect_info = Some(ConnectInfo {
         version: connect.version,
         keep_alive_s: connect.keep_alive,
