@@ -291,7 +291,7 @@ groups:
         annotations:
           summary: "broker {{ $labels.endpoint }} of pool {{ $labels.pool }} is out of use, as {{ $value }} instance(s) see it"
           description: >-
-            The other brokers have its clients. WHY on the page has the cause: health checks fail (down), or clients could not connect
+            The other brokers get new clients. WHY on the page has the cause: health checks fail (down), or clients could not connect
             (ejected) or get no answer (half_open) although the health checks succeed. If only some instances see it, check their network.
           page: *brokers
           manual: docs/troubleshooting.md#endpoint-states

@@ -82,6 +82,7 @@ VALUES = RELEASED_VALUES | {
     "brokers by name": {"brokers": {"name": "mosquitto"}},
     "splits and evacuations": {"brokers": {"routingTopic": "tidegate/probe", "emptyCutOffAfter": "1m", "emptyEvacuatingAfter": "5s"}},
     "EMQX's operator, with an API key": {"brokers": {"apiKeySecret": "emqx-key", "httpPort": 28083}},
+    "held wills": {"brokers": {"apiKeySecret": "emqx-key"}, "settings": {"goodbye": {"hold": "30s"}}},
     "a read-only token": {"readToken": True, "podMonitor": {"enabled": True}},
     "client certificates": releases.MUTUAL_TLS,
     "IPv6": {"ipv6": True},
@@ -309,6 +310,7 @@ def check_helm(tidegate):
         releases.settings,
         releases.mutual_tls,
         releases.evacuations,
+        releases.holds,
         releases.fallback_path,
         releases.monitoring,
         releases.tokens,
@@ -361,9 +363,8 @@ def check_compose(tidegate):
 def main(tidegate, kubectl):
     check_compose(tidegate)
     check_helm(tidegate)
-    for_emqx = {"settings": {"pools": {"emqx": {"on_down": "keep"}}}}
-    check_kustomize(tidegate, kubectl, "deploy/kubernetes", for_emqx)
-    check_kustomize(tidegate, kubectl, "deploy/kubernetes-ipv6", {"ipv6": True} | for_emqx)
+    check_kustomize(tidegate, kubectl, "deploy/kubernetes", {})
+    check_kustomize(tidegate, kubectl, "deploy/kubernetes-ipv6", {"ipv6": True})
     return 1 if misses else 0
 
 

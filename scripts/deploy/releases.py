@@ -213,6 +213,23 @@ def evacuations() -> Iterator[str]:
             yield f"with {brokers}, empty_evacuating_after is {found}"
 
 
+def holds() -> Iterator[str]:
+    """Only the user turns holds on. Until then, the notes name the value for it."""
+    for values, expected in (
+        ({}, None),
+        ({"brokers": {"apiKeySecret": "key"}}, None),
+        ({"settings": {"goodbye": {"hold": "0s"}}}, "0s"),
+        ({"settings": {"goodbye": {"hold": "30s"}}}, "30s"),
+        ({"extraConfig": '[goodbye]\nhold = "30s"\n'}, "30s"),
+    ):
+        if (found := configuration(render(values)).get("goodbye", {}).get("hold")) != expected:
+            yield f"with {values}, goodbye.hold is {found}"
+        with helm_python.Chart.load(str(CHART)) as chart:
+            (notes,) = (text for name, text in chart.render(values).items() if name.endswith("NOTES.txt"))
+        if ("settings.goodbye.hold" in notes) == (expected == "30s"):
+            yield f"with {values}, the notes are wrong about wills"
+
+
 def fallback_path() -> Iterator[str]:
     """Only the check of EMQX 5 and later gets that path. Another probe would refuse the key."""
     for brokers, health, expected in (

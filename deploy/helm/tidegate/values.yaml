@@ -41,8 +41,8 @@ brokers:
   # With routingTopic: after this time, 3m for EMQX, the clients of a broker that is cut off are moved. "": they stay.
   emptyCutOffAfter: ""
   # A Secret whose emqx.token is an API key of EMQX, as KEY:SECRET, with the scopes monitoring and cluster_operations. With it, the clients
-  # of a pod that EMQX's operator evacuates are moved first, so that no wills are published. It also gives a pod with a high CPU load fewer
-  # new clients, so it needs outlier.degrade, which is on by default.
+  # of a pod that EMQX's operator evacuates are moved first, which keeps their wills if settings has goodbye.hold. It also gives a pod with
+  # a high CPU load fewer new clients, so it needs outlier.degrade, which is on by default.
   apiKeySecret: ""
   # The time after which those clients are moved. "" is 5s with apiKeySecret, and otherwise they stay. Without an API key, a node that
   # gives away some clients in a rebalance is emptied, too.
@@ -72,14 +72,15 @@ createSecrets: true
 # Maximum number of client connections per instance. It must fit the memory limit in resources below: on 96 cores, 1Gi
 # holds 50000 with TLS and buffers for slow downloads. Raise the memory request to what your clients take.
 maxConnections: 50000
-# Connections that a drain closes per second. A stop closes faster if its last clients would have too little time to come back
-# before their wills are published: by default above 25000 connections. To keep to the rate and give each client a whole hold,
-# set terminationGracePeriodSeconds to 56 s + maxConnections / drainRate.
+# Connections that a drain closes per second. A stop closes faster if it would miss its deadline: by default above 49000 connections,
+# or above 25000 with a hold of 30s. To keep to the rate, set terminationGracePeriodSeconds to 26 s + maxConnections / drainRate,
+# plus any goodbye.hold.
 drainRate: 1000
 
 # Any keys of the configuration. They replace the generated ones, and null removes one. Listeners are a map by name.
 #   settings:
 #     log: {format: json}
+#     goodbye: {hold: 30s}    # holds Last Wills back in a rollout; docs/wills.md lists what that costs
 #     pools: {emqx: {affinity: client-id}}
 #     listeners: {mqtts: {tls: {min_version: "1.3"}}}
 # values-mtls.yaml is an example with client certificates.
