@@ -13,6 +13,7 @@ import sys
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 FILES = (
     "README.md",
+    "CHANGELOG.md",
     "LICENSE",
     "docs",
     "config/emqx.toml",

@@ -109,8 +109,8 @@ class Reader:
         """Returns a command or a configuration with the edits that the README asks for if the broker is not EMQX."""
         if self._has_emqx:
             return text
-        (check,) = re.findall(r'replace both lines marked "for EMQX" with `(.*?)`', section(DISCOVERY))
-        return re.sub(r"(.* # for EMQX: .*\n){2}", f"{check}\n", text).replace(" --emqx", "")
+        (check,) = re.findall(r'replace the line marked "for EMQX" with `(.*?)`', section(DISCOVERY))
+        return re.sub(r".* # for EMQX: .*\n", f"{check}\n", text).replace(" --emqx", "")
 
     async def _run(self, command: str) -> tuple[int, list[str]]:
         status, lines = await self._shell.run(command)
@@ -157,9 +157,11 @@ async def reader(bed: Bed, has_namespace: bool, request: pytest.FixtureRequest) 
         yield Reader(shell, has_emqx)
 
 
-async def watch_a_will(reader: Reader, init: str) -> None:
-    """Plays the first recipe with the files that this command writes."""
+async def watch_a_will(reader: Reader, init: str, holds: bool = True) -> None:
+    """Plays the first recipe with the files that this command writes. Without `holds`, it leaves out the line that turns them on."""
     (first, *start), (*clients, stop, wait, why), (crash, pause, why_again, end) = steps_of(TRIAL)
+    start = [command for command in start if holds or "goodbye.hold" not in command]
+    wills_at_stop = 0 if holds else 1
     for command in (init, *(command.replace(first.split()[2], init.split()[2]) for command in start)):
         await reader.type(reader.adapted(command))
     await reader.until("tidegate members", r"(?s)( alive .*){3}")
@@ -175,7 +177,7 @@ async def watch_a_will(reader: Reader, init: str) -> None:
     await reader.until(why, "lb-2")
     # The instance has exited, so a will would have come before this message.
     await reader.see_published("after the stop")
-    assert reader.screen.count("offline") == 0
+    assert reader.screen.count("offline") == wills_at_stop
 
     await reader.type(crash)
     await reader.type(pause)
@@ -183,7 +185,7 @@ async def watch_a_will(reader: Reader, init: str) -> None:
     await reader.until("tidegate clients --wide", r"sensor .* lb-3 ")
     await reader.until(why_again, "lb-3")
     await reader.see_published("after the crash")
-    assert reader.screen.count("offline") == 1
+    assert reader.screen.count("offline") == wills_at_stop + 1
     await reader.stop_all(end)
     reader.screen.clear()
 
@@ -210,6 +212,10 @@ async def test_the_recipes_of_the_readme_work_in_a_row_and_show_a_will_only_afte
     await watch_a_will(reader, on_loopback)
     await reader.type(reader.adapted(on_three_hosts))
     await serve_tls_by_dns(bed, reader, "as_written")
+
+
+async def test_without_its_hold_the_first_recipe_shows_a_will_after_the_stop_too(reader: Reader) -> None:
+    await watch_a_will(reader, steps_of(TRIAL)[0][0], holds=False)
 
 
 async def test_the_configuration_of_the_readme_works_by_itself_on_one_host(bed: Bed, reader: Reader) -> None:

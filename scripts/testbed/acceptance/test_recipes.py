@@ -22,6 +22,7 @@ from .manual import BALANCER, BROKERS, DEVICE_ADDRESS, DEVICES, INSTANCES, Round
 pytestmark = [pytest.mark.full, pytest.mark.timed]
 
 RECIPES, BEHIND = "guide/9-*", "behind-a-balancer.md"
+BOTH_MODES = pytest.mark.parametrize("holds", [False, True], ids=["defaults", "holds"])
 
 
 @pytest.fixture(autouse=True)
@@ -30,24 +31,28 @@ def _needs_namespace(has_namespace):
         pytest.skip("no right to a network namespace")
 
 
-async def moves_without_wills(action, *groups):
-    before = sum(devices.connects for devices in groups)
+async def moves(action, *groups, holds):
+    """With holds, no will is published. Without them, each device that moves has one."""
+    connects, wills = sum(devices.connects for devices in groups), sum(devices.wills for devices in groups)
     await action
     for devices in groups:
         await until_served(devices)
-        assert devices.wills == 0
-    assert sum(devices.connects for devices in groups) > before
+    moved = sum(devices.connects for devices in groups) - connects
+    assert moved > 0
+    assert sum(devices.wills for devices in groups) == (0 if holds else wills + moved)
 
 
-async def stop_one_and_kill_another(hosts, *groups):
-    await moves_without_wills(hosts[0].stop(), *groups)
+async def stop_one_and_kill_another(hosts, *groups, holds):
+    async def kill():
+        hosts[1].instance.kill()
+
+    await moves(hosts[0].stop(), *groups, holds=holds)
     await hosts[0].start()
-    before = sum(devices.connects for devices in groups)
-    hosts[1].instance.kill()
-    for devices in groups:
-        await until_served(devices)
-    cut = sum(devices.connects for devices in groups) - before
-    assert sum(devices.wills for devices in groups) == cut > 0
+    await moves(kill(), *groups, holds=False)
+
+
+def turn_holds_on(host):
+    host.append(example("wills.md", "[goodbye]"))
 
 
 def follow_the_guide(host):
@@ -66,6 +71,7 @@ def follow_the_guide(host):
     host.append(example(RECIPES, "tcp_keepalive"))
     host.edit(r"^\[\[listeners\]\].*\n", r'\g<0>pool = "brokers"\n')
     host.append(example(RECIPES, "[pools.dashboard]"))
+    turn_holds_on(host)
 
 
 async def start_emqx(bed):
@@ -126,10 +132,10 @@ async def test_all_advice_of_the_guide_works_together(bed):
         await throughout(5, lambda: brokers("state"), lambda states: states == all_up)
         assert "Problems: none" in await survivor.command("top", "--once")
 
-        await moves_without_wills(survivor.command("empty", f"{BROKERS[0]}:1884"), meters, consumers)
+        await moves(survivor.command("empty", f"{BROKERS[0]}:1884"), meters, consumers, holds=True)
         await survivor.command("undrain", f"{BROKERS[0]}:1884")
-        await moves_without_wills(evacuate(), meters, consumers)
-        await stop_one_and_kill_another(hosts, meters, consumers)
+        await moves(evacuate(), meters, consumers, holds=True)
+        await stop_one_and_kill_another(hosts, meters, consumers, holds=True)
 
     await eventually(lambda: survivor.command("name"), lambda text: hosts[1].address not in text.splitlines()[0])
     await eventually(lambda: brokers("state"), lambda states: states == all_up)
@@ -138,8 +144,17 @@ async def test_all_advice_of_the_guide_works_together(bed):
     assert not re.findall(r"Client tidegate\S+ already connected", bed.read(f"mosquitto-{BROKERS[0]}.log"))
 
 
-async def test_bridged_mosquittos(bed):
-    hosts = await init_tier(bed)
+async def tier_with(bed, holds, *options):
+    hosts = await init_tier(bed, *options)
+    if holds:
+        for host in hosts:
+            turn_holds_on(host)
+    return hosts
+
+
+@BOTH_MODES
+async def test_bridged_mosquittos(bed, holds):
+    hosts = await tier_with(bed, holds)
     brokers = [await bed.mosquitto(BROKERS[0])]
     for number, address in enumerate(BROKERS[1:], 2):
         bridge = example(RECIPES, "topic # both").replace("broker-2", f"broker-{number}")
@@ -147,22 +162,23 @@ async def test_bridged_mosquittos(bed):
     await start_tier(hosts)
     async with Subscribers("meter", [at_any_instance(1883), at_any_instance(8883, TLS_CONTEXT)]).running() as devices:
         await connect(devices)
-        await moves_without_wills(hosts[0].command("empty", f"{BROKERS[1]}:1883"), devices)
+        await moves(hosts[0].command("empty", f"{BROKERS[1]}:1883"), devices, holds=holds)
         await brokers[1].stop()
-        await stop_one_and_kill_another(hosts, devices)
+        await stop_one_and_kill_another(hosts, devices, holds=holds)
         brokers[2].kill()
         await until_served(devices)
 
 
-async def survives_behind_a_balancer(hosts, target):
+async def survives_behind_a_balancer(hosts, holds, target):
     async with Subscribers("meter", [target]).running() as devices:
         await connect(devices)
         assert f"from {DEVICE_ADDRESS}" in await hosts[0].command("why", "meter-0")
-        await stop_one_and_kill_another(hosts, devices)
+        await stop_one_and_kill_another(hosts, devices, holds=holds)
 
 
-async def test_behind_haproxy(bed):
-    hosts = await init_tier(bed)
+@BOTH_MODES
+async def test_behind_haproxy(bed, holds):
+    hosts = await tier_with(bed, holds)
     await bed.mosquitto(*BROKERS)
     for host in hosts:
         host.edit(r'^(\[admin\].*|\[\[listeners\]\]\nname = "mqtt")\n(.+\n)+', "")
@@ -171,24 +187,26 @@ async def test_behind_haproxy(bed):
     # The brokers have port 1883 at the other addresses of this namespace.
     config = bed.write("haproxy.cfg", example(BEHIND, "send-proxy-v2").replace("*:1883", f"{BALANCER}:1883"))
     bed.start("haproxy", "haproxy", "-db", "-f", str(config))
-    await survives_behind_a_balancer(hosts, Target(BALANCER, source=DEVICE_ADDRESS))
+    await survives_behind_a_balancer(hosts, holds, Target(BALANCER, source=DEVICE_ADDRESS))
 
 
-async def test_behind_nginx(bed):
-    hosts = await init_tier(bed)
+@BOTH_MODES
+async def test_behind_nginx(bed, holds):
+    hosts = await tier_with(bed, holds)
     await bed.mosquitto(*BROKERS)
     for host in hosts:
         host.append(example(BEHIND, "trust_forwarded"))
     await start_tier(hosts)
     config = bed.write("nginx.conf", f"{nginx_main()}http {{\n{NGINX_HTTP}{example(BEHIND, 'proxy_pass')}}}\n")
     bed.start("nginx", "nginx", "-e", "stderr", "-p", str(bed.folder), "-c", str(config))
-    await survives_behind_a_balancer(hosts, Target(BALANCER, 80, ws_path=WS_PATH, source=DEVICE_ADDRESS))
+    await survives_behind_a_balancer(hosts, holds, Target(BALANCER, 80, ws_path=WS_PATH, source=DEVICE_ADDRESS))
 
 
-async def test_behind_traefik_beside_a_web_site(bed: Bed) -> None:
+@BOTH_MODES
+async def test_behind_traefik_beside_a_web_site(bed: Bed, holds: bool) -> None:
     if not shutil.which("traefik"):
         pytest.skip("traefik is not installed, and micromamba did not provide it")
-    hosts = await init_tier(bed, "--name", "mqtt.example.com")
+    hosts = await tier_with(bed, holds, "--name", "mqtt.example.com")
     await bed.mosquitto(*BROKERS)
     (setting,) = re.findall(r"`(accept_proxy = .*?)`", (REPOSITORY / "docs" / BEHIND).read_text())
     for host in hosts:
@@ -203,7 +221,7 @@ async def test_behind_traefik_beside_a_web_site(bed: Bed) -> None:
     # Traefik's health checks must not pass for clients that fail.
     await throughout(5, lambda: hosts[0].command("top", "--once"), lambda text: "Problems: none" in text)
     tls = ssl.create_default_context(cafile=bed.folder / "ca.crt")
-    await survives_behind_a_balancer(hosts, Target(BALANCER, 443, tls, "mqtt.example.com", source=DEVICE_ADDRESS))
+    await survives_behind_a_balancer(hosts, holds, Target(BALANCER, 443, tls, "mqtt.example.com", source=DEVICE_ADDRESS))
 
 
 async def test_the_health_path_answers_behind_a_proxy_header(bed):

@@ -31,6 +31,7 @@ class EmqxLab:
         self._devices = Subscribers("meter", [Target(host, source=DEVICE_ADDRESS) for host in INSTANCES.values()])
         self.preparations: dict[str, Callable[[Section], Awaitable[None]]] = {
             "Write the files for EMQX": self._replace_first_tier,
+            "Decide whether to hold wills": self._turn_holds_on,
             "Notice a split cluster": self._probe_routing,
             "Protect an external authentication backend": self._apply,
             "Keep the wills in an evacuation": self._evacuate,
@@ -67,6 +68,16 @@ class EmqxLab:
         for name in INSTANCES:
             file = self._folder / "tier" / f"{name}.toml"
             file.write_text(with_settings(file.read_text(), section.blocks["toml"]))
+        await self._shell.output_of("tidegate reload --all")
+
+    async def _turn_holds_on(self, section: Section) -> None:
+        (setting,) = Recipe.read(f"guide/{PAGE}", section.heading).quoted("goodbye.hold")
+        # The page has only just started the instances.
+        wait = f'until [ "$(tidegate members | grep -c " alive ")" = {len(INSTANCES)} ]; do sleep 0.2; done'
+        await self._shell.output_of(f"timeout {SETUP_TIMEOUT_S} sh -c '{wait}'")
+        for name in INSTANCES:
+            file = self._folder / "tier" / f"{name}.toml"
+            file.write_text(f"{setting}\n{file.read_text()}")
         await self._shell.output_of("tidegate reload --all")
 
     async def _probe_routing(self, section: Section) -> None:

@@ -8,6 +8,8 @@ from pathlib import Path
 from ..process import SetupError
 
 DOCS = Path(__file__).parents[3] / "docs"
+# The guide adds these keys at the end of the file, where the pool is. `init` has a comment for each of its other settings.
+ADDED_KEYS = ("on_down",)
 
 
 @dataclass
@@ -48,6 +50,8 @@ def with_settings(config: str, example: str) -> str:
     for line in example.splitlines():
         key, _, _ = line.partition(" = ")
         config, count = re.subn(rf"^(#{re.escape(line)}|{re.escape(key)} = .*)$", line, config, flags=re.MULTILINE)
-        if count != 1:
+        if count == 0 and key in ADDED_KEYS:
+            config += f"{line}\n"
+        elif count != 1:
             raise SetupError(f"the file has {count} places for: {line}")
     return config
