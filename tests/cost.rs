@@ -113,8 +113,8 @@ impl Fixture {
         };
         client.socket.set_nodelay(true).unwrap();
         client.socket.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
-        // MQTT 3.1.1, clean, keep-alive 600 s, client id "cost".
-        let connect = b"\x10\x10\x00\x04MQTT\x04\x02\x02\x58\x00\x04cost";
+        // MQTT 3.1.1, clean, keep-alive 600 s, client id "cost". The will costs nothing without holds.
+        let connect = b"\x10\x16\x00\x04MQTT\x04\x06\x02\x58\x00\x04cost\x00\x01t\x00\x01w";
         client.handshake(&mut self.buffer);
         client.send(connect);
         let mut broker = self.accept(connect);

@@ -10,12 +10,14 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::problems::{Problem, ProblemCause, Severity};
 
 impl Closer {
-    /// Closes a connection for a braked job. `false`: it has ended, or another job was first.
+    /// Closes a connection in the next step, for a job that follows its clients. By then the other
+    /// members know the client, which may be back at one of them within a millisecond. `false`: it
+    /// has ended, or another job was first.
     pub(super) fn announce(
         &self,
         key: &JobKey,
         connection: SelectedConnection,
-        brake: &mut MoveBrake,
+        brake: Option<&mut MoveBrake>,
         announced: &mut AnnouncedCloses,
     ) -> bool {
         let Some((id, connected_at)) = connection.chosen.client_key() else {
@@ -25,21 +27,13 @@ impl Closer {
         let is_open = !announced.contains_key(&place)
             && self.worker_slots[connection.worker].registry.can_close(&connection.chosen);
         if is_open {
-            brake.record_close(self.goodbyes.returns.expect_move(key.tag(), id, connected_at));
+            let client = self.goodbyes.returns.expect_move(key.tag(), id, connected_at);
+            if let Some(brake) = brake {
+                brake.record_close(client);
+            }
             announced.insert(place, (key.cause, connection));
         }
         is_open
-    }
-
-    /// Closes a connection at once, and follows its client for the count of denials. One that is
-    /// denied tries again, so the other members need not know it for its first attempt.
-    pub(super) fn close_and_follow(&self, key: &JobKey, connection: &SelectedConnection) -> bool {
-        let client = connection.chosen.client_key();
-        let is_closed = self.close(key.cause, connection);
-        if let Some((id, connected_at)) = client.filter(|_| is_closed) {
-            self.goodbyes.returns.expect_move(key.tag(), id, connected_at);
-        }
-        is_closed
     }
 
     pub(super) fn close_announced(&self, announced: &mut AnnouncedCloses) {

@@ -162,10 +162,12 @@ impl Closer {
                 hold_share,
                 now,
                 |cause, connection| limits.close_rate(cause, &connection.chosen),
-                |key, connection, brake| match brake {
-                    Some(brake) => self.announce(key, connection, brake, announced),
-                    None if key.cause == JobCause::Empty => self.close_and_follow(key, &connection),
-                    None => self.close(key.cause, &connection),
+                |key, connection, brake| {
+                    if brake.is_some() || key.cause == JobCause::Empty {
+                        self.announce(key, connection, brake, announced)
+                    } else {
+                        self.close(key.cause, &connection)
+                    }
                 },
             );
         }

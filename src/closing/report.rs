@@ -9,7 +9,7 @@ use tidegate_api::closing::{ClosingMemberView, JobView, SessionsView};
 use tidegate_relay::goodbye::SessionsAway;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families, LiveCollector, Metrics};
-use tidegate_tier::closing::empty::Returns;
+use tidegate_tier::closing::empty::JobReturns;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPhase};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::view::{Member, MemberState};
@@ -95,7 +95,7 @@ impl Closer {
                 overdue,
                 unread,
                 returning: returns.iter().map(|returns| returns.returning(now())).sum(),
-                denied: returns.iter().map(Returns::denied).sum(),
+                denied: returns.iter().map(JobReturns::denied).sum(),
             }
         });
         views

@@ -267,7 +267,7 @@ mod tests {
         };
         assert_eq!(low(good), Vec::<String>::new());
         let stop = good.evaluate(&config).pop().unwrap().description;
-        assert!(stop.starts_with("a stop gives 11000 clients"), "{stop}");
+        assert!(stop.starts_with("a stop closes 26000 clients"), "{stop}");
         let stock = Host { time_wait_reuse: Some(2), ..good };
         let local_ports = LocalPorts { all: 300_000, fast: 300_000 };
         assert_eq!(low(stock), Vec::<String>::new());

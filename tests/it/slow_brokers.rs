@@ -90,7 +90,7 @@ async fn a_connect_stays_with_its_broker_and_most_later_clients_go_elsewhere_unt
         assert!(shown["own_connections"] == 1 && shown["ejections_total"] == 0, "{shown}");
         assert!(rig.metric(RETRIES).await < 0.5);
     };
-    tokio::join!(play(""), play("connack_timeout = \"5s\""));
+    tokio::join!(play(""), play("connack_timeout = \"off\""));
 }
 
 #[tokio::test]

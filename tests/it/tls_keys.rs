@@ -1,6 +1,6 @@
 //! Connections whose TLS key reaches its limit, towards the client or the broker.
 
-use crate::planned_close::{come_back, with_will};
+use crate::planned_close::{come_back, hold, with_will};
 use crate::rig::Rig;
 use crate::support::certs::{Authority, Folder};
 use crate::support::client::{Client, Dialer};
@@ -61,7 +61,10 @@ async fn use_keys_up(
 async fn a_client_gets_a_new_key_or_a_planned_close() {
     for version in [&TLS13, &TLS12] {
         let broker = broker().await;
-        let rig = Rig::start_with_small_key_limit(&[broker.addr()], NO_HEALTH_CHECKS);
+        let rig = Rig::start_with_small_key_limit(
+            &[broker.addr()],
+            &format!("{NO_HEALTH_CHECKS}\n{}", hold("1m")),
+        );
         let mut roots = RootCertStore::empty();
         roots.add(PemObject::from_pem_slice(rig.authority.cert_pem.as_bytes()).unwrap()).unwrap();
         let config = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
@@ -88,7 +91,8 @@ async fn a_broker_gets_a_new_key_or_a_planned_close() {
             "{NO_HEALTH_CHECKS}\ntls = {{ ca = \"{}\", server_name = \"emqx.internal\" }}",
             ca.display()
         );
-        let rig = Rig::start_with_small_key_limit(&[terminator.addr], &pool);
+        let rig =
+            Rig::start_with_small_key_limit(&[terminator.addr], &format!("{pool}\n{}", hold("1m")));
         use_keys_up(&rig, "mqtt", &rig.plain(), &broker, version).await;
     }
 }

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tidegate_runtime::clock::now;
-use tidegate_tier::closing::goodbye::FirstClose;
+use tidegate_tier::closing::goodbye::{FirstClose, WithoutPong};
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{Framer, PacketPart};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
@@ -58,8 +58,8 @@ pub(super) struct BrokerSocket<S: HeldSocket> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sending {
     Open,
-    /// A close frame follows when the broker has answered a ping, or at this time.
-    AwaitingPong(Instant),
+    /// A close frame follows if the broker answers a ping before this time.
+    AwaitingPong(Instant, WithoutPong),
     /// Nothing follows what is unsent, and the broker has until this time to close.
     AwaitingClose(Instant),
     /// The end of the stream follows what is unsent.
@@ -114,7 +114,10 @@ impl<S: HeldSocket> BrokerSocket<S> {
         if cancels_will {
             self.unsent.extend(self.transport.disconnect());
         }
-        self.begin_close(FirstClose::of(self.transport.is_websocket(), cancels_will, true));
+        self.begin_close(
+            FirstClose::of(self.transport.is_websocket(), cancels_will, true),
+            WithoutPong::CloseFrame,
+        );
     }
 
     /// Whether a broker that has closed did so for our DISCONNECT.
@@ -123,8 +126,13 @@ impl<S: HeldSocket> BrokerSocket<S> {
     }
 
     /// Gives the broker its time to close. Otherwise ends the stream, and reads for `linger`.
-    pub(super) async fn part(&mut self, first: FirstClose, linger: Duration) {
-        self.begin_close(first);
+    pub(super) async fn part(
+        &mut self,
+        first: FirstClose,
+        without_pong: WithoutPong,
+        linger: Duration,
+    ) {
+        self.begin_close(first, without_pong);
         if !self.is_closed_by_broker().await {
             // Even a timeout of zero sends the end, as far as the socket takes it.
             let _late = timeout(linger, self.transfer_to_end()).await;
@@ -138,38 +146,48 @@ impl<S: HeldSocket> BrokerSocket<S> {
         }
     }
 
-    fn begin_close(&mut self, first: FirstClose) {
+    fn begin_close(&mut self, first: FirstClose, without_pong: WithoutPong) {
         self.sending = match first {
             FirstClose::BrokerAfterDisconnect => {
                 Sending::AwaitingClose(now() + FirstClose::BROKER_TIME)
             }
             FirstClose::BrokerAfterCloseFrame => {
                 self.unsent.extend(self.transport.websocket_ping());
-                Sending::AwaitingPong(now() + FirstClose::PONG_TIME)
+                Sending::AwaitingPong(now() + without_pong.after(), without_pong)
             }
-            FirstClose::Tidegate => {
-                self.unsent.extend(self.transport.end());
-                Sending::Closing
-            }
+            FirstClose::Tidegate => self.end_stream(),
         };
+    }
+
+    fn end_stream(&mut self) -> Sending {
+        self.unsent.extend(self.transport.end());
+        Sending::Closing
+    }
+
+    fn send_close_frame(&mut self) -> Sending {
+        self.unsent.extend(self.transport.close_frame());
+        Sending::AwaitingClose(now() + FirstClose::BROKER_TIME)
     }
 
     /// Waits for a broker that is to close first. If it does not, tidegate begins to. Cancel-safe.
     async fn is_closed_by_broker(&mut self) -> bool {
-        while let Sending::AwaitingPong(until) | Sending::AwaitingClose(until) = self.sending {
+        while let Sending::AwaitingPong(until, _) | Sending::AwaitingClose(until) = self.sending {
             let received = timeout_at(until.into(), poll_fn(|task| self.poll_transfer(task))).await;
             if received == Ok(BrokerInput::End) {
                 return true;
             }
             let is_late = received.is_err() || now() >= until;
-            match self.sending {
-                Sending::AwaitingPong(_) if is_late || !self.transport.awaits_pong() => {
-                    self.unsent.extend(self.transport.close_frame());
-                    self.sending = Sending::AwaitingClose(now() + FirstClose::BROKER_TIME);
+            self.sending = match self.sending {
+                Sending::AwaitingPong(..) if !self.transport.awaits_pong() => {
+                    self.send_close_frame()
                 }
-                Sending::AwaitingClose(_) if is_late => self.begin_close(FirstClose::Tidegate),
-                _ => yield_now().await,
-            }
+                Sending::AwaitingPong(_, WithoutPong::CloseFrame) if is_late => {
+                    self.send_close_frame()
+                }
+                _ if is_late => self.end_stream(),
+                waiting => waiting,
+            };
+            yield_now().await;
         }
         false
     }
@@ -203,7 +221,7 @@ impl<S: HeldSocket> BrokerSocket<S> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
                 Err(_) => return Poll::Ready(BrokerInput::End),
             };
-            if matches!(sending, Sending::Open | Sending::AwaitingPong(_)) {
+            if matches!(sending, Sending::Open | Sending::AwaitingPong(..)) {
                 unsent.extend(replies);
             }
             let mut is_lost = false;
@@ -244,6 +262,7 @@ mod tests {
     /// how many milliseconds the connection lasts.
     async fn parting(
         first: FirstClose,
+        without_pong: WithoutPong,
         linger: Duration,
         sends: &[(u64, &[u8])],
     ) -> (String, u128) {
@@ -253,7 +272,7 @@ mod tests {
             BrokerSocket::discarding(VirtualSocket(socket), Letters::boxed(true)).unwrap();
         let began = now();
         let part = async {
-            socket.part(first, linger).await;
+            socket.part(first, without_pong, linger).await;
             (now() - began).as_millis()
         };
         let send = async {
@@ -271,16 +290,26 @@ mod tests {
         let busy = [(0, &[0; 1000][..])];
         for (linger_s, lasted_ms) in [(0, 1000), (30, 31_000)] {
             let linger = Duration::from_secs(linger_s);
-            let outcome = parting(FirstClose::BrokerAfterDisconnect, linger, &busy).await;
+            let outcome =
+                parting(FirstClose::BrokerAfterDisconnect, WithoutPong::CloseFrame, linger, &busy)
+                    .await;
             assert_eq!(outcome, ("e1 .1".to_owned(), lasted_ms));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_close_frame_waits_for_the_pong_but_not_for_ever() {
-        for (answer, expected) in [(b"!", "?0 c0.2 e1.2 .1.2"), (b"m", "?0 c0.5 e1.5 .1.5")] {
+    async fn a_close_frame_waits_for_the_pong_if_the_last_packets_may_be_unread() {
+        for (may_be_unread, answer, expected) in [
+            (false, b"!", "?0 c0.2 e1.2 .1.2"),
+            (true, b"!", "?0 c0.2 e1.2 .1.2"),
+            (false, b"m", "?0 c0.5 e1.5 .1.5"),
+            (true, b"m", "?0 e2 .2"),
+        ] {
             let sends = [(100, &b"m"[..]), (200, answer)];
-            let outcome = parting(FirstClose::BrokerAfterCloseFrame, Duration::ZERO, &sends).await;
+            let without_pong = WithoutPong::of(may_be_unread);
+            let outcome =
+                parting(FirstClose::BrokerAfterCloseFrame, without_pong, Duration::ZERO, &sends)
+                    .await;
             assert_eq!(outcome.0, expected);
         }
     }

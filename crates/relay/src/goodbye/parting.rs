@@ -11,7 +11,7 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 use std::{fmt, io};
 use tidegate_runtime::tasks::Tasks;
-use tidegate_tier::closing::goodbye::FirstClose;
+use tidegate_tier::closing::goodbye::{FirstClose, WithoutPong};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -33,6 +33,7 @@ pub(crate) struct PartingConnection {
     pub(crate) socket: OwnedFd,
     pub(crate) transport: Box<dyn BrokerTransport>,
     pub(crate) first_close: FirstClose,
+    pub(crate) without_pong: WithoutPong,
     /// If the broker does not close first: how long it is read after the end of the stream. A
     /// closed socket would answer it with a reset, which discards what it has not received yet.
     pub(crate) linger: Duration,
@@ -52,10 +53,11 @@ impl Partings {
 
     /// Discards what the broker still sends, until it closes or its time is up.
     pub(crate) fn part(&self, connection: PartingConnection) {
-        let PartingConnection { socket, transport, first_close, linger, permit } = connection;
+        let PartingConnection { socket, transport, first_close, without_pong, linger, permit } =
+            connection;
         self.tasks.spawn_to_completion(self.waiting.track_future(async move {
             if let Ok(mut broker) = BrokerSocket::discarding(socket, transport) {
-                broker.part(first_close, linger).await;
+                broker.part(first_close, without_pong, linger).await;
             }
             drop(permit);
         }));

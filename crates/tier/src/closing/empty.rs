@@ -53,13 +53,13 @@ const RETURN_TIME: Duration = Duration::from_secs(5);
 /// that job, so it goes on even if brokers deny the clients' logins. These counts let the command
 /// report that.
 #[derive(Clone, Copy, Debug)]
-pub struct Returns {
+pub struct JobReturns {
     away: usize,
     denied: usize,
     closed_at: Instant,
 }
 
-impl Returns {
+impl JobReturns {
     pub(super) const fn new(now: Instant) -> Self {
         Self { away: 0, denied: 0, closed_at: now }
     }

@@ -164,9 +164,6 @@ impl FirstClose {
     /// likely to lose a session, and one that never closes delays a shutdown by this long.
     pub const BROKER_TIME: Duration = Duration::from_secs(1);
 
-    /// How long a close frame waits for the pong. The client's will is late by as much.
-    pub const PONG_TIME: Duration = Duration::from_millis(500);
-
     /// The server of a WebSocket closes first (RFC 6455 §7.1.1). EMQX before 6.1.1 relies on that:
     /// if it is sending when the stream ends, it drops the session and a DISCONNECT before the end.
     ///
@@ -177,6 +174,33 @@ impl FirstClose {
             (true, true, _) => Self::BrokerAfterDisconnect,
             (true, false, true) => Self::BrokerAfterCloseFrame,
             _ => Self::Tidegate,
+        }
+    }
+}
+
+/// What happens if a broker does not answer the ping before its close frame. It has stalled, or
+/// ignores pings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WithoutPong {
+    /// The broker gets the close frame all the same.
+    CloseFrame,
+    /// tidegate ends the stream, as a plain proxy would. The close frame could cost the client's
+    /// last packets.
+    EndStream,
+}
+
+impl WithoutPong {
+    /// `may_be_unread`: the broker has sent nothing since the client's last packet.
+    pub const fn of(may_be_unread: bool) -> Self {
+        if may_be_unread { Self::EndStream } else { Self::CloseFrame }
+    }
+
+    /// How long the pong is waited for. A stalled broker would not publish the will any sooner, and
+    /// the end of the stream is the worse end, so that waits longer.
+    pub const fn after(self) -> Duration {
+        match self {
+            Self::CloseFrame => Duration::from_millis(500),
+            Self::EndStream => Duration::from_secs(2),
         }
     }
 }

@@ -235,12 +235,12 @@ mod tests {
     #[test]
     fn a_finished_run_waits_for_its_clients_and_rests_if_half_are_missing() {
         for (back, held, phases) in [
-            (2000, 0, [AwaitingClients, Ended, Ended]),
-            (1990, 10, [AwaitingClients, AwaitingClients, Ended]),
-            (900, 0, [AwaitingClients, Resting, Resting]),
+            (2000, 0, [AwaitingClients, AwaitingClients, Ended, Ended]),
+            (1990, 10, [AwaitingClients, AwaitingClients, AwaitingClients, Ended]),
+            (900, 0, [AwaitingClients, AwaitingClients, Resting, Resting]),
         ] {
             let (mut run, after) = (Run::new(Up), state(&[(Up, 2000), (Up, back)], held));
-            assert_eq!([100, 115, 145].map(|second| run.at(second, 0, &after)), phases);
+            assert_eq!([100, 129, 130, 145].map(|second| run.at(second, 0, &after)), phases);
         }
     }
 

@@ -5,7 +5,7 @@
 
 use super::admission::{AdmissionRule, CloseAllowance, shown_rate};
 use super::brake::{BrakePause, MoveBrake};
-use super::empty::Returns;
+use super::empty::JobReturns;
 use super::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
 use super::rate::{JobReport, PeerJobs};
 use super::schedule::CloseSchedule;
@@ -153,7 +153,7 @@ pub struct JobTable<C, R> {
     /// The brakes, which pause a job whose clients do not get in again, by the tag of their job.
     brakes: BTreeMap<u32, MoveBrake>,
     /// What has become of the clients of each `empty`, by the tag of its job.
-    returns: BTreeMap<u32, Returns>,
+    returns: BTreeMap<u32, JobReturns>,
     rng: fastrand::Rng,
 }
 
@@ -228,7 +228,7 @@ impl<C, R> JobTable<C, R> {
         if key.cause == JobCause::Empty && !self.jobs.contains_key(&key) {
             let running: Vec<_> = self.jobs.keys().map(JobKey::tag).collect();
             self.returns.retain(|tag, returns| running.contains(tag) || !returns.is_outdated(now));
-            self.returns.insert(key.tag(), Returns::new(now));
+            self.returns.insert(key.tag(), JobReturns::new(now));
         }
         if let Some(former) = self.unfinished(&key, peers) {
             let Job { allowance, since, closed, closed_at, stepped_at, credit, .. } = *former;
@@ -273,7 +273,7 @@ impl<C, R> JobTable<C, R> {
     }
 
     /// What has become of the clients of an `empty`. This outlives the job.
-    pub fn returns(&self, key: &JobKey) -> Option<&Returns> {
+    pub fn returns(&self, key: &JobKey) -> Option<&JobReturns> {
         self.returns.get(&key.tag())
     }
 

@@ -177,7 +177,7 @@ mod tests {
     async fn a_hold_pings_at_once_and_then_in_each_keep_alive_until_it_ends() {
         let holds = holds();
         for (keep_alive_s, expected) in
-            [(8, "p0 p8 p16 p24 e30 .30"), (60, "p0 e30 .30"), (0, "e30 .30")]
+            [(8, "p0 p8 p16 p24 e30.05 .30.05"), (60, "p0 e30.05 .30.05"), (0, "e30.05 .30.05")]
         {
             let (_, mut broker) = hold(&holds, keep_alive_s, false);
             assert_eq!(received(&mut broker).await, expected);

@@ -383,7 +383,8 @@ impl Relay {
             return self.guard.connection.hold(ticket, connection);
         }
         // Close the broker's connection and free its slot before the ticket is dropped, which lets
-        // the client's next CONNECT go on. The will must come before that CONNECT.
+        // the client's next CONNECT go on. The will must come before that CONNECT. A WebSocket
+        // broker's close takes one round trip more, which the upgrade before that CONNECT takes, too.
         if !self.broker.is_left_to_broker(true) {
             let _best_effort = self.broker.poll_shutdown();
         }

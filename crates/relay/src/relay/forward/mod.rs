@@ -45,6 +45,7 @@ use std::time::Duration;
 use stream::Stream;
 use tidegate_brokers::pool::Slot;
 use tidegate_runtime::close_reason::CloseReason;
+use tidegate_tier::closing::goodbye::WithoutPong;
 use tidegate_tier::sockets::reset::SentPackets;
 use tidegate_wire::mqtt::inspection::Breach;
 
@@ -178,12 +179,13 @@ impl Relay {
             return;
         };
         let context = &self.guard.context;
-        let may_be_unread = !is_planned && !self.sent_little();
+        let may_be_unsent = !is_planned && !self.sent_little();
         context.goodbyes.partings.part(PartingConnection {
             socket,
             transport: Box::new(layers),
             first_close,
-            linger: if may_be_unread {
+            without_pong: WithoutPong::of(self.awaits_reply),
+            linger: if may_be_unsent {
                 context.settings.half_closed_timeout
             } else {
                 Duration::ZERO
