@@ -3,6 +3,7 @@
     conftest    the fixtures, --quick, and a network namespace for each test
     bed         starts the servers of a test, and waits for conditions
     fleet       devices with sessions and wills that come back by themselves
+    paho_device a device of a real client library, and the application at its broker
     traffic     the load during reloads and upgrades
     flood       a flood of connections, as a process of its own
     probes      health checks, as a process of their own
