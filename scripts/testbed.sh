@@ -128,12 +128,12 @@ command_cluster-cost() {
 # Plays seeded scripts of clients, faults and actions behind tidegate and behind HAProxy, and compares the outcomes.
 #
 #   testbed.sh compare [SEED | FIRST-LAST | hang | suspend]... [--seconds N] [--jobs N] [--print] [--control]
-#   testbed.sh compare closes [SEED | FIRST-LAST]... [--only KIND]... [--kinds N] [--jobs N] [--print]
+#   testbed.sh compare closes [SEED | FIRST-LAST]... [--only KIND]... [--kinds N] [--holds off | on] [--jobs N] [--print]
 #   testbed.sh compare separate [SEED | FIRST-LAST]... [--jobs N] [--print] [--control]
 #
 # `hang` is a fixed script: one of three brokers hangs for 30 s under 50 new clients a second.
 # `suspend` is another: two of three brokers keep their clients and take no new ones for 23 s.
-# The second form closes generated clients in each planned way, and checks the guarantees of docs/wills.md.
+# The second form closes generated clients in each planned way, without holds and with them, and checks the guarantees of docs/wills.md.
 # The third has brokers that share nothing: with a backup, with sticky clients, and with names whose addresses change.
 #
 # Exits with 0 if no outcome is worse behind tidegate, with 1 if one is, and with 2 if a seed has no result.
@@ -257,15 +257,14 @@ command_imports() {
 #   testbed.sh incidents record FOLDER [--minutes 21] [--only NAME]...
 #   testbed.sh incidents generate FOLDER/recorded.json...                writes deploy/prometheus/incidents.test.yml
 #
-# RELEASED is the earlier release in upgrades and rollbacks. The default is 0.6.0: it lacks tidegate_old_process_connections, for which the
-# rules have a branch of their own.
+# RELEASED is the earlier release in upgrades and rollbacks, by default the last one.
 command_incidents() {
     case ${1-} in
     record)
         # libfaketime deadlocks with jemalloc.
         CARGO_FLAGS=--no-default-features find_programs
         need prometheus=prometheus dnsmasq=dnsmasq-base "$FAKETIME=libfaketime"
-        RELEASED=$(realpath --canonicalize-existing "${RELEASED:-$("$scripts_dir/package/build-released.sh" 6771482e)}")
+        RELEASED=$(realpath --canonicalize-existing "${RELEASED:-$("$scripts_dir/package/build-released.sh")}")
         export RELEASED
         TESTBED_NAMESPACE=yes exec unshare --map-root-user --net --mount \
             sh -c 'ip link set lo up && exec python3 -u -m testbed.incidents.record "$@"' sh "${@:2}"
@@ -296,7 +295,7 @@ command_kubernetes() {
 #   testbed.sh large quiet-and-upgrade [--clients N]    500 000 connections stay quiet and are upgraded; needs 14 GiB
 #   testbed.sh large firmware [--clients N]             1000 slow receivers beside 5000 idle clients, in a cgroup of 256 MiB
 #
-# --haproxy puts HAProxy in tidegate's place, and --help lists the other options. KERNEL is the image of another kernel.
+# --holds turns holds on, --haproxy puts HAProxy in tidegate's place, and --help lists the other options. KERNEL is the image of another kernel.
 # Exits with 0 if no step has a fault, with 1 if one has, and with 2 if there is no result. docs/contributors/testing.md has the method.
 command_large() {
     [ "$(uname -m)" = x86_64 ] || { printf 'the guest runs the programs of this machine, which must be x86_64\n' >&2 && exit 2; }
@@ -308,7 +307,7 @@ command_large() {
 
 # Closes the connections of real client libraries in each planned way, and fails if one does not come back by itself.
 #
-#   testbed.sh libraries [KIND]... [--jobs N]
+#   testbed.sh libraries [KIND]... [--holds off | on] [--jobs N]
 #
 # The libraries for C and Node.js are Debian's. Those for Python are from PyPI.
 command_libraries() {
@@ -421,16 +420,16 @@ command_problems() {
 
 # Empties a broker, levels, and stops an instance in a tier of twelve with 96 000 clients that have wills.
 #
-#   testbed.sh scale [--instances N] [--clients N]
+#   testbed.sh scale [--instances N] [--clients N] [--holds off | on]
 #
-# Exits with 1 if a member was lost or a will followed its client. Takes about three minutes and 3 GB.
+# Exits with 1 if a member was lost or a will followed its client. Takes 3 GB, and about three minutes each without holds and with them.
 command_scale() {
     launch_under_load experiments.scale "$@"
 }
 
 # Plays seeded faults and planned closes against a tier with many kinds of clients, for an hour or for SECONDS.
 #
-#   testbed.sh soak [SECONDS] [--seed N] [--clients N] [--only FAULT]...
+#   testbed.sh soak [SECONDS] [--seed N] [--clients N] [--only FAULT]... [--holds]
 #
 # After each round of faults, the invariants in testbed/invariants.py have to hold. At the end, memory, descriptors and threads have to be
 # what they were. Exits with 0 if there was no violation, with 1 if there was one, and with 2 if the run has no result.

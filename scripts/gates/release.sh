@@ -144,10 +144,18 @@ large() {
     requires "an x86-64 host" test "$(uname -m)" = x86_64 || return 0
     optimised_loadgen
     binaries
-    ./scripts/testbed.sh large "$1"
+    ./scripts/testbed.sh large "$@"
 }
 
-run_large() { large day; }
+# in_both_modes COMMAND...: runs it as it is, and then with --holds.
+in_both_modes() {
+    local command=("$@")
+    each in_mode defaults holds
+}
+
+in_mode() { if [ "$1" = holds ]; then "${command[@]}" --holds; else "${command[@]}"; fi; }
+
+run_large() { in_both_modes large day; }
 
 run_firmware() { large firmware; }
 
@@ -179,7 +187,7 @@ run_acme() {
     isolated acme
 }
 
-run_soak() { isolated soak 300 --seed "$SEED"; }
+run_soak() { in_both_modes isolated soak 300 --seed "$SEED"; }
 
 run_everyday() { isolated problems everyday 300; }
 

@@ -81,6 +81,10 @@ class Broker:
         """Returns the client id of each CONNECT that it has accepted."""
         return re.findall(r"New client connected from \S+ as (\S+)", self._log.read_text(errors="replace"))
 
+    def disconnects(self) -> list[str]:
+        """Returns the client id of each connection that has ended with a DISCONNECT."""
+        return re.findall(r"Client (\S+) disconnected\.$", self._log.read_text(errors="replace"), re.MULTILINE)
+
     def takeovers(self) -> list[str]:
         """Returns the client id of each connection that a new one has replaced.
 

@@ -10,8 +10,10 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 
 from . import firewall
+from .script import Layout
 from .tier import SPARE_POOL, Tier
 
 BAN_S = 0.5
@@ -112,3 +114,8 @@ CLOSES: dict[str, Close] = {
 # After these, tidegate holds no will.
 PLAIN = ("ban", "down")
 NEED_FIREWALL = ("fallback", "down")
+
+
+def prepared_for(close: str, layout: Layout) -> Layout:
+    """By default, neither an upgrade nor a broker that is down closes a client."""
+    return replace(layout, closes_on_down=close == "down", drains_old_process=close == "upgrade")

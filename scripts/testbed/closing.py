@@ -1,9 +1,13 @@
-"""Closes generated clients in each planned way, behind tidegate and behind HAProxy, and fails if tidegate breaks a guarantee."""
+"""Closes generated clients in each planned way, behind tidegate and behind HAProxy, and fails if tidegate breaks a guarantee.
+
+The same clients are played twice: without holds, which is the default, and with them.
+"""
 
 import argparse
 import asyncio
 import collections
 import ipaddress
+import itertools
 import random
 import signal
 import sys
@@ -11,14 +15,15 @@ import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from .closes import CLOSES, NEED_FIREWALL, PLAIN
+from .closes import CLOSES, NEED_FIREWALL, PLAIN, prepared_for
 from .generator import KEEP_ALIVES_S, TARGETS, generate_device
 from .guarantees import BROKER_CLOCK_S, DOUBT_S, Finding, Harm, Judge, worse
 from .haproxy import HAProxy
 from .process import SETUP_TIMEOUT_S, LagMeter, SetupError, until
-from .runs import add_jobs_option, has_own_namespace, namespace_command, run_all, seed_range
+from .runs import add_holds_option, add_jobs_option, has_own_namespace, holds_to_play, namespace_command, run_all, seed_range
 from .script import ClientKind, Layout
 from .site import Site
+from .stream import Transport
 from .tidegate import Tidegate
 from .tier import Tier
 
@@ -33,6 +38,8 @@ CATCH_UP_S = 5.0
 EXAMPLES = 3
 # What tidegate may make a client wait for `join_rate`. It is also what one lost SYN costs.
 WAIT_TOLERANCE_S = 1.0
+# So that no round lacks a client whose will shows whether it was held.
+WITNESS = ClientKind(has_will=True, retry_s=0.2, transport=Transport.TLS, source="127.3.0.251", away_s=HOLD_S / 2)
 
 
 @dataclass(frozen=True)
@@ -41,20 +48,29 @@ class Round:
 
     seed: int
     close: str
+    has_holds: bool
 
     def __str__(self) -> str:
-        return f"{self.seed} {self.close}"
+        return f"{self.seed} {self.close}{' with holds' if self.has_holds else ''}"
+
+    @property
+    def hold_s(self) -> int:
+        """For how long this close holds a will."""
+        return HOLD_S if self.has_holds and self.close not in PLAIN else 0
+
+    def arguments(self) -> str:
+        return f"compare closes {self.seed} --only {self.close} --holds {'on' if self.has_holds else 'off'}"
 
     def generate(self) -> tuple[Layout, list[ClientKind]]:
-        rng = random.Random(str(self))
+        rng = random.Random(f"{self.seed} {self.close}")
         # The only instance has nowhere to drain to.
         instances = rng.randint(2 if self.close == "drain" else 1, 3)
-        layout = Layout(instances, (1, 1), has_spare=True, is_cluster=rng.random() < 0.5, hold_s=HOLD_S)
+        layout = Layout(instances, (1, 1), has_spare=True, is_cluster=rng.random() < 0.5, hold_s=HOLD_S if self.has_holds else 0)
         kinds = [generate_device(rng, HOLD_S) for _ in range(CLIENTS)]
         if self.close == "down":
             # The answers to frequent pings would prove that the broker's host lives.
             kinds = [replace(kind, keep_alive_s=kind.keep_alive_s and max(kind.keep_alive_s, KEEP_ALIVES_S[0])) for kind in kinds]
-        return layout, kinds
+        return prepared_for(self.close, layout), [*kinds, WITNESS]
 
 
 async def play(round_: Round, folder: Path) -> bool:
@@ -62,7 +78,7 @@ async def play(round_: Round, folder: Path) -> bool:
     sites = Site(0, Tidegate, layout, folder), Site(1, HAProxy, layout, folder)
     async with sites[0].running(), sites[1].running():
         lag, ready = LagMeter(), asyncio.Barrier(len(sites))
-        candidate, reference = sides = [Side(site, round_.close, lag) for site in sites]
+        candidate, reference = sides = [Side(site, round_, lag) for site in sites]
         async with asyncio.TaskGroup() as group:
             for side in sides:
                 group.create_task(side.close(kinds, ready))
@@ -74,6 +90,8 @@ async def play(round_: Round, folder: Path) -> bool:
         lag_s = lag.longest_s(min(at for at, _ in candidate.closes()))
         if candidate.longest_wait_s() > (bound_s := reference.longest_wait_s() + WAIT_TOLERANCE_S + lag_s):
             lines.append(f"guarantee 3: a client that came back waited {candidate.longest_wait_s():.2f} s, at most {bound_s:.2f} s")
+        if round_.hold_s and not candidate.figures()["held"]:
+            lines.append("guarantee 4: no will was held")
         figures = ", ".join(f"{name} {value} | {reference.figures()[name]}" for name, value in candidate.figures().items())
         print(f"seed {round_}: {layout}; {figures}, lag {lag_s:.1f} s: {'FAILED' if lines else 'ok'}")
         remarks = reference.describe([each for each in reference.harm() if each.harm not in (Harm.CLOSED, Harm.FALSE_WILL)])
@@ -87,9 +105,9 @@ async def play(round_: Round, folder: Path) -> bool:
 class Side:
     """Plays a round at one site, and judges it."""
 
-    def __init__(self, site: Site[Tier], close: str, lag: LagMeter) -> None:
-        self._site, self._close, self._lag = site, close, lag
-        self._hold_s = 0 if close in PLAIN else HOLD_S
+    def __init__(self, site: Site[Tier], round_: Round, lag: LagMeter) -> None:
+        self._site, self._close, self._lag = site, round_.close, lag
+        self._hold_s = round_.hold_s
         self._kinds: dict[str, ClientKind] = {}
         self._banned_until = 0.0
 
@@ -124,6 +142,8 @@ class Side:
             # tidegate first tries the main pool with single clients. If those stay away, the others are closed many seconds later.
             spare = len(site.tier.endpoints) - 1
             is_under_way = self._close == "fallback" and any(client.broker == spare for client in site.clients)
+            # `level` begins with the clients that have no will.
+            is_under_way |= not any(kind.has_will and not kind.will_delay_s and not kind.shares for _, kind in closes)
             return site.absent() == 0 and now > due + SLACK_S and not is_under_way
 
         await until(is_over, SETUP_TIMEOUT_S, interval_s=0.25)
@@ -156,6 +176,7 @@ class Side:
         return {
             "closed": ledger.dropped(),
             "messages owed": sum(each.is_acknowledged and judge.is_owed(each) for each in ledger.deliveries),
+            "held": sum(each.is_dropped and judge.was_held(each) for each in ledger.attempts),
             "wills to cancel": sum(each.is_dropped and judge.must_cancel_will(each) for each in ledger.attempts),
             "false wills": sum(each.harm == Harm.FALSE_WILL for each in judge.findings()),
         }
@@ -216,6 +237,7 @@ def main() -> int:
     parser.add_argument("--only", action="append", choices=CLOSES, help="play this kind of close; can be repeated (default: all)")
     parser.add_argument("--kinds", type=int, help="play only so many kinds with each seed; they take turns")
     parser.add_argument("--print", action="store_true", help="print the clients, and do not play them")
+    add_holds_option(parser)
     # The runs mostly wait.
     add_jobs_option(parser, per_core=3)
     options = parser.parse_args()
@@ -225,9 +247,10 @@ def main() -> int:
         print(f"left out, for lack of a network namespace: {', '.join(NEED_FIREWALL)}")
     count = min(options.kinds or len(closes), len(closes))
     seeds = [seed for seeds in options.seeds for seed in seeds]
-    rounds = [Round(seed, closes[(seed * count + turn) % len(closes)]) for seed in seeds for turn in range(count)]
+    turns = itertools.product(seeds, range(count), holds_to_play(options))
+    rounds = [Round(seed, closes[(seed * count + turn) % len(closes)], has_holds) for seed, turn, has_holds in turns]
     if not options.print:
-        return run_all(play, rounds, options.jobs, timeout_s=180, replay=lambda one: f"compare closes {one.seed} --only {one.close}")
+        return run_all(play, rounds, options.jobs, timeout_s=180, replay=Round.arguments)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     for round_ in rounds:
         layout, kinds = round_.generate()

@@ -100,6 +100,10 @@ class Faults:
             old = self._tier.processes[instance][0]
             if rng.random() < 0.3:
                 old.send_signal(signal.SIGTERM)
+            elif not self._tier.drains_old_process:
+                # Other faults and orders meet the old process meanwhile.
+                await asyncio.sleep(rng.uniform(2, 10))
+                old.send_signal(signal.SIGTERM)
             await old.ended()
             self._tier.processes[instance].remove(old)
             if old.exit_code:
@@ -137,7 +141,7 @@ class Faults:
             await self._cut_off([broker], rng.uniform(1, 6))
 
     async def cut_pool(self, rng: random.Random) -> None:
-        """Unlike with `fallback`, the connected clients are closed, so they all go to the spare pool and have to be brought back."""
+        """With `on_down = "close"`, the connected clients are closed, so they all go to the spare pool and have to be brought back."""
         async with self._occupy(rng, "pool", [0], "is cut off"):
             await self._cut_off(self._main_brokers(), rng.uniform(3, 7))
 

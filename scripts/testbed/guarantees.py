@@ -1,6 +1,6 @@
 """Finds in a ledger what breaks the guarantees of a planned close, which docs/wills.md lists with their costs. No I/O.
 
-Guarantees 1 to 3 say what a plain close does, so HAProxy is judged by the same rules. Only tidegate has to keep the fourth.
+Guarantees 1 to 3 say what a plain close does, so HAProxy is judged by the same rules. Only tidegate with holds has to keep the fourth.
 """
 
 import collections
@@ -16,12 +16,15 @@ from .script import ClientKind
 DOUBT_S = 0.5
 # mosquitto counts will delays in whole seconds.
 BROKER_CLOCK_S = 1.0
+# A plain close has published its will by then.
+PLAIN_WILL_S = 1.0
 
 
 class Harm(enum.Enum):
     LOST_MESSAGE = "1, lost message"
     LATE_WILL = "2, will after the return"
     MISSING_WILL = "2, missing will"
+    HELD_WILL = "2, will held although holds are off"
     CLOSED = "3, closed"
     ABSENT = "3, not back"
     DISCONNECT = "3, got a DISCONNECT"
@@ -96,6 +99,18 @@ class Judge:
             return False
         return bool(later) and (later[0].accepted_at or math.inf) < self._earliest(attempt.ended_at) + self._hold_s
 
+    def was_held(self, attempt: Attempt) -> bool:
+        """Whether the will of a closed connection came later than after a plain close, or not at all."""
+        kind, will, later = self._kinds[attempt.client_id], self._wills.get(attempt), self.later(attempt)
+        assert attempt.ended_at is not None
+        if not kind.has_will or kind.will_delay_s:
+            return False
+        due = attempt.ended_at + PLAIN_WILL_S + self._lag_s(attempt.ended_at, attempt.ended_at + PLAIN_WILL_S)
+        if will:
+            return will.at > due
+        # mosquitto publishes no will if a kept session is taken over.
+        return not (kind.keeps_session and later and later[0].opened_at < due)
+
     def later(self, attempt: Attempt) -> list[Attempt]:
         """Returns the connections of the same client that followed."""
         return [other for other in self._connections[attempt.client_id] if other.number > attempt.number]
@@ -110,6 +125,8 @@ class Judge:
                 yield Finding(Harm.ABSENT, client_id)
             if kind.has_will and not will:
                 yield Finding(Harm.MISSING_WILL, client_id)
+        if not self._hold_s and self.was_held(attempt):
+            yield Finding(Harm.HELD_WILL, client_id)
         if will and attempt.ended_at and self.must_cancel_will(attempt):
             yield Finding(Harm.FALSE_WILL, client_id, f"{will.at - attempt.ended_at:.2f} s after the close")
 
@@ -134,7 +151,7 @@ class Judge:
     def _first_message_s(self, attempt: Attempt) -> float:
         """Returns how long after the close a message with QoS 0 has ended the hold of a kept session; 0 if none has."""
         kind, ended_at = self._kinds[attempt.client_id], attempt.ended_at or math.inf
-        if not (kind.has_will and kind.keeps_session and kind.qos == 0) or attempt.has_joined_group:
+        if not (self._hold_s and kind.has_will and kind.keeps_session and kind.qos == 0) or attempt.has_joined_group:
             return 0.0
         lost = (each for each in self._ledger.deliveries if each.attempt is attempt and each.is_to_client and not each.has_arrived)
         return next((each.sent_at - ended_at for each in lost if each.sent_at > ended_at), 0.0)

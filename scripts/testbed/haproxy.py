@@ -122,10 +122,12 @@ class HAProxy(Tier):
         frontend = ["frontend mqtt", f"bind {host}:{Transport.TCP.value} backlog 4096", f"default_backend {main}"]
         if self.hold_s is not None:
             process += ["maxconn 1000", "hard-stop-after 500ms"]
-            defaults.append("default-server inter 500ms fastinter 125ms on-marked-down shutdown-sessions")
+            defaults.append("default-server inter 500ms fastinter 125ms")
             frontend.append(f"bind {host}:{Transport.TLS.value} ssl crt {self.certificate}")
             # The list of bans. It cannot be empty.
             frontend.append("tcp-request connection reject if { src -u 0 192.0.2.1 }")
+        if self.closes_on_down:
+            defaults.append("default-server on-marked-down shutdown-sessions")
         if self.range_on_spare:
             frontend.append(f"use_backend {SPARE_POOL} if {{ src {self.range_on_spare} }}")
         frontend += [f"use_backend {fallback} if {{ nbsrv({main}) eq 0 }}" for fallback in self.pools[1:]]

@@ -1,8 +1,12 @@
-"""Plays rounds of seeded faults, two at a time, against a tier with clients. Checks the invariants after each, and for leaks at the end."""
+"""Plays rounds of seeded faults, two at a time, against a tier with clients. Checks the invariants after each, and for leaks at the end.
+
+By default, tidegate holds no will, and keeps the clients of an old process and of a broker that is down. --holds reverses all three.
+"""
 
 import argparse
 import asyncio
 import collections
+import contextlib
 import dataclasses
 import logging
 import random
@@ -15,7 +19,7 @@ from .faults import FAULT_LOG, Faults, Occupied
 from .generator import generate_device
 from .guarantees import BROKER_CLOCK_S, Judge
 from .ledger import log_time
-from .process import LagMeter
+from .process import LagMeter, SetupError
 from .runs import run_all
 from .script import Layout
 from .site import Site
@@ -37,6 +41,7 @@ class Nemesis:
         self._faults, self._lag = Faults(site), LagMeter()
         self._played: collections.Counter[str] = collections.Counter()
         self._violations = 0
+        self._has_held = False
         self._devices = random.Random(f"{seed} devices")
 
     async def run(self) -> bool:
@@ -53,8 +58,12 @@ class Nemesis:
             if last.exceed(first):
                 self._report([f"tidegate {instance} leaks"])
         self._report(self._site.tier.logged_errors())
+        if self._has_held and not self._options.holds:
+            self._report(["a will was held although holds are off"])
         print("faults: " + ", ".join(f"{name} {count}" for name, count in sorted(self._played.items())))
         print(f"seed {self._seed}: {number} rounds, {self._violations} violations")
+        if self._options.holds and not (self._has_held or self._violations or self._options.only):
+            raise SetupError("no will was held")
         return self._violations == 0
 
     async def _round(self, number: int) -> None:
@@ -73,7 +82,10 @@ class Nemesis:
         await site.tier.reload()
         await self._rest()
         rest_s = time.monotonic() - healed
-        judge = Judge(site.ledger, {client.id: client.kind for client in site.clients}, HOLD_S, self._lag.longest_s)
+        # `_rest` has reported an instance that does not answer.
+        with contextlib.suppress(OSError):
+            self._has_held |= await site.tier.ended_holds() > 0
+        judge = Judge(site.ledger, {client.id: client.kind for client in site.clients}, site.tier.hold_s or 0, self._lag.longest_s)
         self._report([*self._faults.violations, *invariants.harm(site, judge, self._faults.periods, began)])
         closed = sum(each.is_dropped and (each.ended_at or 0) > began for each in site.ledger.attempts)
         print(
@@ -148,10 +160,13 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1, help="chooses the tier, the clients and the faults (default: 1)")
     parser.add_argument("--clients", type=int, default=100, help="default: 100")
     parser.add_argument("--only", action="append", choices=Faults.KINDS, help="cause this fault; can be repeated (default: all)")
+    parser.add_argument("--holds", action="store_true", help='set goodbye.hold, handover_drain and on_down = "close"')
     options = parser.parse_args()
 
     async def run(seed: int, folder: Path) -> bool:
-        layout = Layout(random.Random(seed).randint(3, 4), (1, 1, 1), has_spare=True, hold_s=HOLD_S)
+        layout = Layout(random.Random(seed).randint(3, 4), (1, 1, 1), has_spare=True, hold_s=0)
+        if options.holds:
+            layout = dataclasses.replace(layout, hold_s=HOLD_S, closes_on_down=True, drains_old_process=True)
         print(f"seed {seed}: {layout}; logs are in {folder}")
         FAULT_LOG.addHandler(logging.FileHandler(folder / "faults.log"))
         FAULT_LOG.setLevel(logging.INFO)

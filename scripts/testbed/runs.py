@@ -39,6 +39,15 @@ def add_jobs_option(parser: argparse.ArgumentParser, per_core: int = 1) -> None:
     parser.add_argument("--jobs", type=int, default=jobs, help=f"runs at a time (default: {per_core} for each core)")
 
 
+def add_holds_option(parser: argparse.ArgumentParser) -> None:
+    """`holds_to_play` reads it."""
+    parser.add_argument("--holds", choices=("off", "on"), help="play only without held wills, or only with them (default: both)")
+
+
+def holds_to_play(options: argparse.Namespace) -> list[bool]:
+    return [options.holds == "on"] if options.holds else [False, True]
+
+
 def seed_range(text: str) -> range:
     first, _, last = text.partition("-")
     seeds = range(int(first), int(last or first) + 1)

@@ -31,9 +31,12 @@ class Layout:
     has_spare: bool = False
     # The brokers share their sessions, because they are the listeners of one mosquitto.
     is_cluster: bool = False
-    # For planned closes: tidegate's `goodbye.hold`, with short times for all that precedes a close, and listeners for all transports.
-    # Without it, the settings are the defaults.
+    # For planned closes: short times for all that precedes a close, and listeners for all transports. With None, the settings are the
+    # defaults. A number above 0 is also written as tidegate's `goodbye.hold`.
     hold_s: int | None = None
+    # With `hold_s`: the clients of a broker that is down are closed, and those that an upgrade leaves in tidegate's old process.
+    closes_on_down: bool = False
+    drains_old_process: bool = False
     zones: Zones | None = None
 
     def __str__(self) -> str:

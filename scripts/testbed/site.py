@@ -34,6 +34,8 @@ class Site(Generic[T_co]):
         self.brokers = [Broker(hosts, folder)] if layout.is_cluster else [Broker([host], folder) for host in hosts]
         self.tier = tier_type([f"{network}.1.{10 + index}" for index in range(layout.instances)], endpoints, folder, layout.hold_s)
         self.tier.zones = layout.zones
+        self.tier.closes_on_down = layout.closes_on_down
+        self.tier.drains_old_process = layout.drains_old_process
         self.ledger = Ledger()
         self.clients: list[Client] = []
         self.running_brokers: set[int] = set()

@@ -16,10 +16,9 @@ from .tier import SPARE_POOL, Endpoint, Tier
 GOSSIP_KEY = base64.b64encode(os.urandom(32)).decode()
 
 # With `Layout.hold_s`, these replace the defaults. They only shorten the time until a connection is closed.
-BRISK_INSTANCE = 'handover = "handover.sock"\nhandover_drain = "1s"\n'
 BRISK_DRAIN = '[drain]\ndelay = "200ms"\ngrace = "1s"\n'
 BRISK_LISTENER = 'preface_timeout = "5s"\nhalf_closed_timeout = "5s"\n'
-BRISK_POOL = 'on_down_grace = "500ms"\nhealth = { interval = "500ms" }\noutlier = { ejection = "1s", ejection_max = "4s" }\n'
+BRISK_POOL = 'health = { interval = "500ms" }\noutlier = { ejection = "1s", ejection_max = "4s" }\n'
 BRISK_FALLBACK = 'fallback_after = "500ms"\nfallback_return = "500ms"\nfallback_rate = 100\n'
 
 
@@ -103,6 +102,10 @@ class Tidegate(Tier):
     async def held_wills(self, instance: int) -> int:
         return await self.instances[instance].metric("held_wills")
 
+    async def ended_holds(self) -> int:
+        """Counts those of the latest process of each running instance."""
+        return sum([await self.instances[instance].metric("held_wills_ended_total") for instance in self.running])
+
     def logged_errors(self) -> list[str]:
         """Returns the lines of all instances that no fault of their surroundings may cause."""
         return [
@@ -143,7 +146,12 @@ name = "lb-{instance}"
 workers = {self.workers}
 """
         if is_brisk:
-            text += f'{BRISK_INSTANCE}{BRISK_DRAIN}[goodbye]\nhold = "{self.hold_s}s"\n'
+            text += 'handover = "handover.sock"\n'
+            if self.drains_old_process:
+                text += 'handover_drain = "1s"\n'
+            text += BRISK_DRAIN
+        if self.hold_s:
+            text += f'[goodbye]\nhold = "{self.hold_s}s"\n'
         text += "".join(self._listener(host, transport) for transport in (Transport if is_brisk else [Transport.TCP]))
         if self.has_extra_listener:
             text += f'[[listeners]]\nbind = "{host}:1999"\npool = "{self.pools[0]}"\n'
@@ -167,6 +175,8 @@ workers = {self.workers}
         text = f"[pools.{name}]\nendpoints = [{endpoints}]\n"
         if self.hold_s is not None:
             text += BRISK_POOL
+        if self.closes_on_down:
+            text += 'on_down = "close"\non_down_grace = "500ms"\n'
         if name != self.pools[-1]:
             text += f'fallback = "{self.pools[-1]}"\n{BRISK_FALLBACK}'
         if self.zones:

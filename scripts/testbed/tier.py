@@ -35,8 +35,10 @@ class Tier(abc.ABC):
 
     def __init__(self, hosts: Sequence[str], endpoints: Sequence[Endpoint], folder: Path, hold_s: int | None) -> None:
         self.hosts, self.endpoints = hosts, list(endpoints)
-        # See `Layout.hold_s`.
+        # `Layout` explains these three.
         self.hold_s = hold_s
+        self.closes_on_down = False
+        self.drains_old_process = False
         # The instances that are ready for clients.
         self.running: set[int] = set()
         # Of each instance, the latest one last.

@@ -8,7 +8,7 @@ import contextlib
 import inspect
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from string import Template
 from typing import Any
@@ -35,6 +35,9 @@ SERVER_NAMES = "subjectAltName=" + ",".join(
     [f"DNS:{name}" for name in ("localhost", "mqtt.example.test", "b.example", "deep.b.example", "other.example")]
     + [f"IP:{address}" for address in (*TIER, PROXY, "::1")]
 )
+
+# Turns holds on. It goes before the first table of a configuration.
+HOLDS = 'goodbye.hold = "30s"\n'
 
 HAPROXY_DEFAULTS = """\
 defaults
@@ -200,6 +203,11 @@ async def established(selection: str) -> int:
 async def endpoint(instance: Instance, host: str, pool: str | None = None) -> Json:
     """Returns the API's view of the first endpoint on a host; an empty one if there is none."""
     return next((each for each in await instance.endpoints(pool) if each["address"].startswith(f"{host}:")), {})
+
+
+async def ended_holds(tier: Sequence[Instance], how: str) -> int:
+    """Counts those of the latest processes. `how` is "released" if the will was cancelled for a client that came back."""
+    return sum([await member.metric("held_wills_ended_total", how=how) for member in tier])
 
 
 async def until_endpoint(instance: Instance, host: str, condition: Callable[[Json], object], pool: str | None = None) -> Json:

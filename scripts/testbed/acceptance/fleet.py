@@ -61,6 +61,11 @@ class Fleet:
     def reconnects(self) -> int:
         return sum(attempt.is_accepted for attempt in self.ledger.attempts) - len(self.clients)
 
+    def closed_with_will(self) -> list[str]:
+        """Returns the client id of each connection with a will that was closed so far, sorted."""
+        with_will = {client.id for client in self.clients if client.kind.has_will}
+        return sorted(attempt.client_id for attempt in self.ledger.attempts if attempt.is_dropped and attempt.client_id in with_will)
+
     def absent(self) -> list[str]:
         for task in self._tasks:
             if task.done():

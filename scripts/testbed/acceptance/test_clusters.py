@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from .bed import CLUSTER, TIER, A, B, C, D, configure, eventually, until_up
+from .bed import CLUSTER, HOLDS, TIER, A, B, C, D, configure, ended_holds, eventually, until_up
 from .fleet import Fleet
 
 pytestmark = pytest.mark.long
@@ -20,7 +20,6 @@ def config(percent):
     return f"""
 instance.workers = 1
 log.access = "off"
-goodbye.hold = "10s"
 [[listeners]]
 bind = "$host:1883"
 {rules}
@@ -48,8 +47,13 @@ async def new_cluster(bed):
 
 
 @pytest.fixture
-async def tier(bed, ca, new_cluster):
-    tier = await bed.tier(config(0))
+def holds():
+    return ""
+
+
+@pytest.fixture
+async def tier(bed, ca, new_cluster, holds):
+    tier = await bed.tier(holds + config(0))
     for member in tier:
         await until_up(member, 4)
     return tier
@@ -68,14 +72,14 @@ async def clients_of(pool, tier):
     return {client["client_id"] for each in lists for client in each["clients"] if client["pool"] == pool}
 
 
-async def move(percent, tier, fleet):
+async def move(percent, tier, fleet, holds=""):
     """Returns how many clients tidegate said it would move."""
 
     async def misplaced():
         return sum(plan["connections"] for plan in await tier[0].query("level", "--rules", "--dry-run"))
 
     for member in tier:
-        configure(member, CLUSTER + config(percent))
+        configure(member, CLUSTER + holds + config(percent))
         await member.command("reload")
     planned, before = await misplaced(), fleet.reconnects
     await tier[0].command("level", "--rules", "--rate", str(RATE))
@@ -86,17 +90,20 @@ async def move(percent, tier, fleet):
 
 
 @pytest.mark.timed
-async def test_a_migration_moves_each_client_once_and_the_same_ones_back(tier, fleet, quick):
+@pytest.mark.parametrize("holds", ["", HOLDS], ids=["by default", "with holds"])
+async def test_a_migration_moves_each_client_once_and_the_same_ones_back(tier, fleet, quick, holds):
     moved_at, before = {0: set()}, 0
     for percent in (10, 50, 10) if quick else (10, 50, 100, 10):
         reconnects = fleet.reconnects
-        planned = await move(percent, tier, fleet)
+        planned = await move(percent, tier, fleet, holds)
         moved = await clients_of("new", tier)
         print(f"\n{percent} %: {len(moved)} of {len(fleet.clients)} clients are on the new cluster, after {planned} moves")
 
         assert abs(100 * len(moved) / len(fleet.clients) - percent) <= 1
         assert moved >= moved_at[before] if percent > before else moved == moved_at[percent]
-        assert await fleet.wills(tier) == []
+        closed = fleet.closed_with_will()
+        assert closed and sorted(await fleet.wills(tier)) == ([] if holds else closed)
+        assert await ended_holds(tier, "released") == (len(closed) if holds else 0)
         assert fleet.reconnects - reconnects == planned
         moved_at[percent], before = moved, percent
 

@@ -16,12 +16,13 @@ from ..runs import NAMESPACE_VARIABLE
 from ..stream import Target
 from .bed import LB, A, B, established, eventually, throughout, until_endpoint, until_up
 
-DEFAULTS = """
+CLOSING = """
 log.access = "off"
 [[listeners]]
 bind = "$host:1883"
 [pools.brokers]
 endpoints = ["127.0.0.21:1883", "127.0.0.22:1883"]
+on_down = "close"
 """
 # The defaults of `on_down_grace` and `drain.rate`.
 GRACE_S, RATE = 10, 500
@@ -29,7 +30,7 @@ GRACE_S, RATE = 10, 500
 FIRST_CLIENTS, BRAKE_S = 3, 3
 
 SHORT_GRACE_S = 1
-BRISK = DEFAULTS + f'on_down = "close"\non_down_grace = "{SHORT_GRACE_S}s"\nhealth = {{ interval = "500ms" }}\n'
+BRISK = CLOSING + f'on_down_grace = "{SHORT_GRACE_S}s"\nhealth = {{ interval = "500ms" }}\n'
 # Several graces, because one acknowledgement must not vouch for more than its own.
 KEPT_S = 5 * SHORT_GRACE_S
 CLIENTS = 10
@@ -114,7 +115,7 @@ async def test_a_broker_with_a_closed_window_keeps_its_clients_until_its_host_is
 @pytest.mark.timed
 async def test_the_idle_clients_of_a_vanished_host_are_closed_after_one_grace_and_at_the_drain_rate(bed, quick):
     count = 1500 if quick else 5000
-    lb, _ = await with_only_the_victim(bed, DEFAULTS)
+    lb, _ = await with_only_the_victim(bed, CLOSING)
     crowd = Crowd(Target(LB))
     await crowd.join(count)
     assert not crowd.failures

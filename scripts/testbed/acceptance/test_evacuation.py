@@ -9,7 +9,7 @@ from ..emqx_answers import AVAILABILITY, REBALANCE_STATUS
 from ..emqx_node import EmqxNode
 from ..stream import Target
 from ..subscribers import Subscribers
-from .bed import TIER, A, B, C, D, configure, endpoint, eventually, throughout, until_endpoint, until_up
+from .bed import HOLDS, TIER, A, B, C, D, configure, ended_holds, endpoint, eventually, throughout, until_endpoint, until_up
 from .links import Link
 
 CONFIG = f"""
@@ -60,9 +60,9 @@ async def site(bed):
     await bed.mosquitto(D)
     nodes = [await Node(host).start(bed) for host in (A, B, C)]
 
-    async def start(keys, token="KEY:SECRET"):
+    async def start(keys, token="KEY:SECRET", holds=""):
         bed.write("emqx.token", token)
-        tier = await bed.tier(CONFIG + keys)
+        tier = await bed.tier(holds + CONFIG + keys)
         for member in tier:
             await until_up(member, 3)
         await devices.attach_application(Target(D, 1883))
@@ -78,18 +78,22 @@ async def clients_on(tier, host):
 
 
 @pytest.mark.parametrize("keys", [EMPTIES, EMPTIES + API_KEY])
-async def test_clients_are_moved_before_the_evacuation_closes_them(site, keys):
-    nodes, tier, devices = await site(keys)
+@pytest.mark.parametrize("holds", ["", HOLDS], ids=["by default", "with holds"])
+async def test_clients_are_moved_before_the_evacuation_closes_them(site, keys, holds):
+    nodes, tier, devices = await site(keys, holds=holds)
     there = await clients_on(tier, C)
     nodes[2].process = "evacuation"
     await eventually(lambda: devices.connects == 9 + there and devices.absent() == 0 and nodes[2].connections == 0)
     nodes[2].cut()
-    await throughout(1, lambda: devices.wills == 0)
+    held = there if holds else 0
+    await eventually(lambda: ended_holds(tier, "released"), lambda count: count == held)
+    await eventually(lambda: devices.wills == there - held)
+    await throughout(1, lambda: devices.wills == there - held)
     assert there > 0
 
 
-async def test_without_the_key_the_evacuation_publishes_all_wills(site):
-    nodes, tier, devices = await site("")
+async def test_without_the_key_the_evacuation_publishes_all_wills_in_spite_of_holds(site):
+    nodes, tier, devices = await site("", holds=HOLDS)
     there = await clients_on(tier, C)
     nodes[2].process = "evacuation"
     await until_endpoint(tier[0], C, lambda view: view["state"] == "draining")

@@ -85,7 +85,15 @@ async def has_route(host: Host) -> bool:
 
 
 @pytest.fixture
-async def site(bed, has_namespace):
+def has_holds():
+    return False
+
+
+in_both_modes = pytest.mark.parametrize("has_holds", [False, True], ids=["by default", "with holds"])
+
+
+@pytest.fixture
+async def site(bed, has_namespace, has_holds):
     if not has_namespace or (await call("setpriv", "--reuid=nobody", "true")).returncode != 0:
         pytest.skip("no right to a network namespace, or to run the check as nobody")
     hosts = await init_tier(bed)
@@ -93,12 +101,15 @@ async def site(bed, has_namespace):
     for host in hosts:
         host.edit(rf"{host.address}:(1883|8883)", r"0.0.0.0:\1")
         host.append(example("name.md", "[drain]"))
+        if has_holds:
+            host.append('[goodbye]\nhold = "30s"\n')
     await start_tier(hosts)
     async with Subscribers("valve", [Target(VIRTUAL_IP), Target(VIRTUAL_IP, 8883, TLS_CONTEXT)]).running() as devices:
         yield Site(bed, hosts, broker, devices)
 
 
-async def test_a_graceful_shutdown_moves_all_devices_without_a_will(site):
+@in_both_modes
+async def test_a_graceful_shutdown_moves_all_devices(site, has_holds):
     holder = await site.start()
     await asyncio.gather(holder.stop(), site.until_reconnected(FAILOVER_S + RECONNECT_S))
     # Both backups may have claimed the address at once, and one has yielded.
@@ -107,7 +118,8 @@ async def test_a_graceful_shutdown_moves_all_devices_without_a_will(site):
     await throughout(FAILOVER_S, site.moves, lambda moves: moves == before)
     await until_served(site.devices)
     assert site.devices.connects == 2 * DEVICES
-    assert site.devices.wills == 0
+    # The sessions are clean, so a takeover would publish a will, too. Only a hold prevents it.
+    assert site.devices.wills == (0 if has_holds else DEVICES)
 
 
 @pytest.mark.parametrize("script_user", ["nobody", "root"])
@@ -128,14 +140,15 @@ async def test_the_manuals_check_notices_a_missing_route_also_on_the_holder(site
     assert [await has_route(host) for host in site.hosts] == [False] * len(site.hosts)
 
 
-async def test_closes_reach_the_devices_after_the_address_has_moved(site):
+@in_both_modes
+async def test_closes_reach_the_devices_after_the_address_has_moved(site, has_holds):
     for host in site.hosts:
         host.edit(r"^\[pools\.brokers\].*\n", r"\g<0>admission.connects_per_second = 10\n")
     await site.hosts[0].command("reload", "--all")
     holder = await site.start()
     # The closes take 5 s or more, and a device's first ping comes after 54 s.
     await asyncio.gather(holder.stop(), site.until_reconnected(within_s=20))
-    assert site.devices.wills == 0
+    assert site.devices.wills == (0 if has_holds else DEVICES)
 
 
 @pytest.mark.parametrize("has_default_admin", [False, True])

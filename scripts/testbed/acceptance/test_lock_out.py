@@ -10,11 +10,11 @@ from ..connection import Connection, Refused
 from ..mqtt import Connect, Message
 from ..process import run
 from ..stream import Target
-from .bed import REPOSITORY, Bed, eventually
+from .bed import REPOSITORY, Bed, ended_holds, eventually
 from .manual import BROKERS, INSTANCES, RoundRobin, init_tier, start_tier
 
 DEVICE = Connect("meter-99", keep_alive_s=60, will=Message("status/meter-99", b"offline"), password="secret")
-# The default of `goodbye.hold`, and the time that a will may take after it.
+# `goodbye.hold`, and the time that a will may take after it.
 HOLD_S, SLACK_S = 30, 10
 
 
@@ -42,9 +42,14 @@ async def collect(watcher: Connection, wills: list[Message]) -> None:
 
 @pytest.mark.long
 @pytest.mark.timed
-@pytest.mark.parametrize("refuses_client_id", [True, False], ids=["all steps", "without the first"])
-async def test_the_will_is_published_only_if_the_client_id_is_refused_first(bed: Bed, refuses_client_id: bool) -> None:
+@pytest.mark.parametrize("refuses_client_id", [True, False], ids=["refused id", "only the password"])
+@pytest.mark.parametrize("has_holds", [False, True], ids=["by default", "with holds"])
+async def test_the_will_is_published_unless_it_is_held_and_the_client_id_is_not_refused(
+    bed: Bed, has_holds: bool, refuses_client_id: bool
+) -> None:
     hosts = await init_tier(bed)
+    for host in hosts if has_holds else []:
+        host.append(f'[goodbye]\nhold = "{HOLD_S}s"\n')
     await bed.mosquitto(BROKERS[0])
     await start_tier(hosts)
     events, wills = list[str](), list[Message]()
@@ -67,7 +72,10 @@ async def test_the_will_is_published_only_if_the_client_id_is_refused_first(bed:
         await eventually(lambda: host.command("pools"), lambda table: table.count(" up ") == len(BROKERS))
     await hosts[0].command("drain", BROKERS[0])
     await hosts[0].command("kick", DEVICE.client_id)
-    await asyncio.sleep(HOLD_S + SLACK_S)
+    await asyncio.sleep((HOLD_S if has_holds else 0) + SLACK_S)
 
     assert events[0] == "accepted" and set(events[1:]) == {"refused"}
-    assert wills == ([DEVICE.will] if refuses_client_id else [])
+    assert wills == ([] if has_holds and not refuses_client_id else [DEVICE.will])
+    for host in hosts:
+        host.instance.token_file = bed.folder / "admin.token"
+    assert await ended_holds([host.instance for host in hosts], "published" if refuses_client_id else "refused") == int(has_holds)

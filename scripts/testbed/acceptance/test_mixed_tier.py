@@ -1,6 +1,7 @@
 """A tier of three goes from the release in RELEASED to this one and back, one instance at a time: by restarts, and by takeovers."""
 
 import asyncio
+import collections
 import contextlib
 import itertools
 import math
@@ -22,7 +23,7 @@ from ..script import ClientKind, Layout
 from ..site import Site
 from ..stream import Stream, Target, Transport, WebSocket
 from ..tidegate import Tidegate
-from .bed import LB, A, B, C, configure, eventually, start, until_up
+from .bed import LB, A, B, C, configure, eventually, start, throughout, until_up
 
 pytestmark = pytest.mark.long
 
@@ -45,14 +46,6 @@ def released():
     if not os.environ.get("RELEASED"):
         pytest.skip("RELEASED names no binary of another release")
     return os.path.realpath(os.environ["RELEASED"], strict=True)
-
-
-async def is_before_8d595452(released):
-    return "--all" not in (await call(released, "reload", "--help")).stdout
-
-
-async def version_of(program):
-    return tuple(map(int, re.search(r"(\d+)\.(\d+)\.(\d+)", (await call(program, "version")).stdout).groups()))
 
 
 async def picture(member):
@@ -106,7 +99,7 @@ async def test_a_mixed_tier_agrees_after_each_restart(bed, released, spread_max)
         assert not re.search("cannot be a member|cannot join the tier|panicked", member.log.read_text())
 
 
-async def test_reload_all_reloads_the_other_release_or_names_it_as_too_old_and_goes_on(bed, released):
+async def test_reload_all_reloads_the_other_release(bed, released):
     tier = await bed.tier(CONFIG)
     tier[1].process.send_signal(signal.SIGTERM)
     await tier[1].process.ended()
@@ -115,12 +108,11 @@ async def test_reload_all_reloads_the_other_release_or_names_it_as_too_old_and_g
 
     result = await call(*tier[0].command_line("reload", "--all"))
 
-    expected = (1, "tidegate: too old: lb-1\n", [1, 0, 1]) if await is_before_8d595452(released) else (0, "", [1, 1, 1])
     reloads = [await member.metric("reloads_total", result="taken") for member in tier]
-    assert (result.returncode, result.stderr, reloads) == expected, result.stdout
+    assert (result.returncode, result.stderr, reloads) == (0, "", [1, 1, 1]), result.stdout
 
 
-# With packet limits, 0.6.0 hands over a position that is wrong for a client of MQTT 3.1.1 without a will.
+# With packet limits, a process also hands over its position within the client's packet.
 WEBSOCKETS = """
 instance.handover = "lb.sock"
 [[listeners]]
@@ -148,8 +140,6 @@ async def open_played(accepted: asyncio.Queue[Stream], version: Version) -> tupl
 
 
 async def test_websockets_stay_intact_through_takeovers_in_the_middle_of_a_packet(bed, released):
-    if await is_before_8d595452(released):
-        pytest.skip("the first release moves connections only between packets")
     accepted = asyncio.Queue[Stream]()
     bed.cleanup.callback((await asyncio.start_server(lambda *ends: accepted.put_nowait(Stream(*ends)), A, 1883)).close)
     # Another instance unpacks the WebSocket for the broker, so that the first one writes frames to both sides.
@@ -177,15 +167,14 @@ async def test_websockets_stay_intact_through_takeovers_in_the_middle_of_a_packe
             client.write(rest := packet[cut:] + packet)
             assert await broker.read(len(rest)) == rest
             broker.write(rest)
-            if next_binary != released and version == Version.V5:
+            if version == Version.V5:
                 assert await client.read_frame() == packet[cut:]
                 assert await client.read_frame() == packet
             else:
                 assert await client.read(len(rest)) == rest
-            if next_binary != released:
-                broker.write(packet * 3)
-                for _ in range(3):
-                    assert await client.read_frame() == packet
+            broker.write(packet * 3)
+            for _ in range(3):
+                assert await client.read_frame() == packet
 
 
 INSTANCES = 3
@@ -244,7 +233,7 @@ async def take_over(site, instance):
     return groups
 
 
-def assert_fate(ledger, group, clients, gets_plain_close):
+def assert_fate(ledger, group, clients):
     ids = {client.id for client in clients}
     wills_s = [will.at - (will.attempt.ended_at or will.at) for will in ledger.wills if will.attempt.client_id in ids]
     print(f"  {group.name}: wills after {[round(each, 1) for each in wills_s]} s")
@@ -253,17 +242,15 @@ def assert_fate(ledger, group, clients, gets_plain_close):
         assert wills_s == pytest.approx([HOLD_S] * len(clients), abs=2)
         return
     assert all(client.broker is not None for client in clients), group.name
-    assert all(each < group.away_s for each in wills_s) if gets_plain_close else not wills_s, group.name
+    assert not wills_s, group.name
 
 
 @pytest.mark.parametrize("direction", ["upgrade", "rollback"])
 @pytest.mark.timed
 async def test_a_mixed_tier_keeps_held_wills_through_takeovers(bed, released, direction):
     """The brokers share no sessions. So a will that is not cancelled is published, wherever its client returns."""
-    site = Site(0, Tidegate, Layout(INSTANCES, (1, 1, 1), hold_s=HOLD_S), bed.folder)
+    site = Site(0, Tidegate, Layout(INSTANCES, (1, 1, 1), hold_s=HOLD_S, drains_old_process=True), bed.folder)
     site.tier.binary = released
-    # Those releases pass on no subscriptions, so a successor cannot hold their connections.
-    cannot_hold = direction == "upgrade" and await is_before_8d595452(released)
     async with site.running():
         site.tier.binary = binary()
         if direction == "rollback":
@@ -275,15 +262,18 @@ async def test_a_mixed_tier_keeps_held_wills_through_takeovers(bed, released, di
         for instance in range(INSTANCES):
             print(f"\n{direction} of lb-{instance}")
             for group, clients in (await take_over(site, instance)).items():
-                assert_fate(site.ledger, group, clients, gets_plain_close=group == TAKEN_OVER and cannot_hold)
+                assert_fate(site.ledger, group, clients)
+            assert await site.tier.ended_holds() > 0
             for client in site.clients:
                 if client.broker is not None:
                     client.leave(is_orderly=True)
         assert site.tier.logged_errors() == []
 
 
-# The default of `goodbye.hold`.
-DEFAULT_HOLD_S = 30
+# The `goodbye.hold` that the manual shows. It is the default of 0.8.0.
+USUAL_HOLD_S = 30
+# For so long, an old process without `handover_drain` has to keep its clients.
+KEPT_S = 3
 
 
 class InstanceWithToken(Instance):
@@ -310,13 +300,14 @@ tls = {{ cert = "server.crt", key = "server.key" }}
 class TierFromInit(Tidegate):
     """Runs the files of `tidegate init`, with two listeners for WebSocket added as in the guide."""
 
-    async def init(self):
+    async def init(self, has_holds):
         folder, brokers = self._folder / "tier", ",".join(endpoint.address for endpoint in self.endpoints)
         await run(self.binary, "init", str(folder), "--brokers", brokers, "--tier", ",".join(self.hosts))
         self.instances = [InstanceWithToken(f"lb-{number}", host, folder) for number, host in enumerate(self.hosts, 1)]
         self.processes = {index: instance.processes for index, instance in enumerate(self.instances)}
         for instance in self.instances:
-            instance.write_config(instance.config.read_text() + WEBSOCKET_LISTENERS.format(host=instance.host))
+            holds = f'[goodbye]\nhold = "{USUAL_HOLD_S}s"\n' if has_holds else ""
+            instance.write_config(instance.config.read_text() + WEBSOCKET_LISTENERS.format(host=instance.host) + holds)
 
     def _start_process(self, instance):
         self.instances[instance].spawn(self.binary)
@@ -400,24 +391,24 @@ class Watch:
                 self.reports.append({each["text"] for each in problems if each["cause"] != "clients_refused"})
             await asyncio.sleep(0.5)
 
-    async def assert_measures(self, knocks):
+    async def assert_measures(self):
         """Waits for further answers of each kind. Without any, the watch would find no harm either."""
-        answers = {"reports of problems": self.reports}
-        if knocks:
-            answers |= {"banned logins": self.banned, "logins without a ban": self.unbanned}
+        answers = {"reports of problems": self.reports, "banned logins": self.banned, "logins without a ban": self.unbanned}
         before = {name: len(each) for name, each in answers.items()}
         await eventually(lambda: [name for name, each in answers.items() if len(each) == before[name]], lambda missing: not missing)
 
 
 @pytest.mark.timed
-async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, released):
+@pytest.mark.parametrize("has_holds", [False, True], ids=["with the defaults", "with holds"])
+async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, released, has_holds):
     """Plain clients keep their one connection throughout, also over WebSocket.
 
-    Those with TLS reconnect, and the brokers share no sessions, so a lost hold is a will.
+    Those with TLS reconnect, and the brokers share no sessions, so a lost hold is a will. An old process without holds publishes the
+    will of each, before that client is back. The releases may differ in their defaults, so each old process is asked for its own.
     """
     site = Site(0, TierFromInit, Layout(INSTANCES, (1,) * 5), bed.folder)
     site.tier.binary = released
-    await site.tier.init()
+    await site.tier.init(has_holds)
     async with site.running():
         for transport, version, instance in itertools.product(Transport, (Version.V3_1_1, Version.V5), range(INSTANCES)):
             for number in range(10):
@@ -432,12 +423,16 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
             site.tier.binary = next_binary
             watches = [Watch(member) for member in site.tier.instances]
             watchers = [asyncio.create_task(watch.ask_for_problems()) for watch in watches]
-            # Up to 0.4.0, a new process accepts clients before its bans are in force.
-            knocks = next_binary != released or await version_of(released) > (0, 4, 0)
-            if knocks:
-                watchers += [asyncio.create_task(watch.knock()) for watch in watches]
+            watchers += [asyncio.create_task(watch.knock()) for watch in watches]
+            closed_before, wills_before = site.ledger.dropped(), len(site.ledger.wills)
+            unheld = []
             for instance, member in enumerate(site.tier.instances):
-                await watches[instance].assert_measures(knocks)
+                await watches[instance].assert_measures()
+                old_config = await member.get("config")
+                with_tls = [client.id for client in site.clients if client.instance == instance and client.kind.transport.has_tls]
+                if old_config["goodbye"]["hold"] == "0s":
+                    unheld += with_tls
+                closed = site.ledger.dropped()
                 old, old_history, old_events = member.process, await history(member), await events(member)
                 await site.tier.upgrade(instance)
                 new_history = await history(member)
@@ -446,32 +441,41 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
                 for listener, transport in (("mqtt", Transport.TCP), ("ws", Transport.WS)):
                     own = sum(client.instance == instance and client.kind.transport == transport for client in plain)
                     await eventually(lambda: member.get(f"clients?listener={listener}"), lambda view: len(view["clients"]) == own)
-                # Without the signal, it takes 15 minutes to close its clients with TLS.
+                if old_config["instance"]["handover_drain"] == "0s":
+                    await throughout(KEPT_S, site.ledger.dropped, lambda count: count == closed)
                 old.send_signal(signal.SIGTERM)
                 await old.ended()
                 print(f"\n{member.name} has kept {len(old_events)} events and {sum(map(len, old_history.values()))} history points", end="")
                 await site.all_connected()
             # A will that was not cancelled appears only now.
-            await asyncio.sleep(DEFAULT_HOLD_S + 2)
-            await asyncio.gather(*(watch.assert_measures(knocks) for watch in watches))
+            await asyncio.sleep(USUAL_HOLD_S + 2)
+            await asyncio.gather(*(watch.assert_measures() for watch in watches))
             for watcher in watchers:
                 assert watcher.cancel(), watcher.exception()
             banned = [answer for watch in watches for answer in watch.banned]
             unbanned = [answer for watch in watches for answer in watch.unbanned]
             reports = [report for watch in watches for report in watch.reports]
+            wills = collections.Counter(will.attempt.client_id for will in site.ledger.wills[wills_before:])
             harm = {
                 f"banned logins answered, of {len(banned)}": sum(map(bool, banned)),
                 f"logins without a ban not accepted, of {len(unbanned)}": sum(answer != CONNACK_ACCEPTED for answer in unbanned),
                 f"problems, in {len(reports)} reports": sorted(set().union(*reports)),
                 "plain clients cut": sum(len(client.attempts) > 1 or client.broker is None for client in plain),
                 "failed connects": sum(not attempt.is_accepted for attempt in site.ledger.attempts),
-                "wills": len(site.ledger.wills),
+                "false wills": (wills - collections.Counter(unheld)).total(),
+                "missing wills": (collections.Counter(unheld) - wills).total(),
+                "clients shown as offline": len(site.wrong_presence()),
                 "instances with other orders": sum(map(operator.ne, await stored_orders(site), orders)),
             }
             # Until the next release has its number, only the commits differ.
             versions = {"{version} (commit {commit})".format_map(await member.get("status")) for member in site.tier.instances}
-            print(f"\n{way} to {', '.join(versions)} under {len(site.clients)} clients with wills: {harm}")
+            closed = site.ledger.dropped() - closed_before
+            print(f"\n{way} to {', '.join(versions)} under {len(site.clients)} clients with wills: {closed} closed, {wills.total()} wills")
+            print(harm)
             assert not any(harm.values())
+            assert closed == len(site.clients) - len(plain)
+            if has_holds or next_binary == released:
+                assert len(unheld) == (0 if has_holds else closed)
             assert versions == {(await call(next_binary, "version")).stdout.strip().removeprefix("tidegate ")}
         assert site.tier.logged_errors() == []
 

@@ -1,4 +1,4 @@
-"""Planned changes cause no false alarms. A broker publishes the will of a connection that ends without a DISCONNECT.
+"""Planned changes lose no message. By default each close publishes its will, and with holds only that of a device that stays away.
 
 The three brokers are one mosquitto with three addresses, so they share their sessions like the nodes of a cluster.
 """
@@ -9,18 +9,17 @@ import signal
 import pytest
 
 from ..connection import Connection
+from ..ledger import BIRTH
 from ..mqtt import Connect
 from ..stream import Target
-from .bed import HAPROXY_DEFAULTS, PROXY, TIER, A, B, C, eventually, start, until_up
+from .bed import HAPROXY_DEFAULTS, PROXY, TIER, A, B, C, ended_holds, eventually, start, throughout, until_up
 from .fleet import Fleet
 
 CONFIG = """
 instance.workers = 1
 instance.handover = "$name.sock"
-instance.handover_drain = "10s"
 log.access = "off"
 drain = { delay = "500ms", grace = "0s" }
-goodbye.hold = "%ds"
 [[listeners]]
 bind = "$host:1883"
 [[listeners]]
@@ -48,8 +47,14 @@ async def cluster(bed, ca):
 
 
 @pytest.fixture
-async def tier(bed, cluster, hold_s):
-    tier = await bed.tier(CONFIG % hold_s)
+def has_holds():
+    return True
+
+
+@pytest.fixture
+async def tier(bed, cluster, has_holds, hold_s):
+    keys = f'goodbye.hold = "{hold_s}s"\ninstance.handover_drain = "10s"\n' if has_holds else ""
+    tier = await bed.tier(keys + CONFIG)
     for member in tier:
         await until_up(member, 3)
     return tier
@@ -80,6 +85,18 @@ async def upgrade_all_instances_at_once(tier, fleet):
     assert fleet.reconnects - before <= sum(client.kind.transport.has_tls for client in fleet.clients)
 
 
+async def upgrade_all_instances_and_end_the_old_processes(tier, fleet):
+    before = fleet.reconnects
+    await asyncio.gather(*map(start, tier))
+    await throughout(3, lambda: (fleet.reconnects, fleet.absent()), lambda found: found == (before, []))
+    for member in tier:
+        member.processes[-2].send_signal(signal.SIGTERM)
+    for member in tier:
+        await until_ended(member.processes[-2])
+    await fleet.until_back()
+    assert fleet.reconnects - before == sum(client.kind.transport.has_tls for client in fleet.clients)
+
+
 async def empty_each_broker(tier, fleet):
     for host in (A, B, C):
         await tier[0].command("empty", f"{host}:1883", "--rate", "500", "--timeout", "60s")
@@ -101,7 +118,7 @@ def wills_of_emqx(cluster, fleet):
 
 
 async def test_a_takeover_counts_as_a_will_of_emqx(bed, cluster, tier):
-    """mosquitto publishes no will here, so the test below would otherwise pass with a DISCONNECT that comes too late."""
+    """mosquitto publishes no will here, so the test with holds would otherwise pass with a DISCONNECT that comes too late."""
     fleet = await connected(bed, TIER, 1, away_s=(0, 0))
     (device,) = fleet.clients
     (await Connection.open(await Target(B).open(), Connect(device.id, keeps_session=True))).close()
@@ -117,22 +134,41 @@ async def until_ended(process):
 @pytest.mark.timed
 # `level` ends within two connections only with prompt news between members.
 @pytest.mark.alone
-async def test_planned_changes_publish_no_will_and_lose_no_message(bed, cluster, tier, away_s, quick):
+async def test_with_holds_planned_changes_publish_no_will_and_lose_no_message(bed, cluster, tier, away_s, quick):
     """In one row, so that connections which were taken over are closed as well."""
     fleet = await connected(bed, TIER, 120 if quick else 1000, away_s)
     for change in (restart_each_instance, upgrade_all_instances_at_once, empty_each_broker, level_the_brokers):
-        before = fleet.reconnects
+        before, held = fleet.reconnects, len(fleet.closed_with_will())
         await change(tier, fleet)
         assert await fleet.wills(tier) == [], change.__name__
         assert wills_of_emqx(cluster, fleet) == [], change.__name__
         await fleet.assert_no_message_is_missing()
         print(f"\n{change.__name__}: {fleet.reconnects - before} reconnects of {len(fleet.clients)} clients, no will, no message lost")
         assert fleet.reconnects > before
+        # `level` prefers clients without a will.
+        assert len(fleet.closed_with_will()) > held or change is level_the_brokers
+    assert await ended_holds(tier, "released") > 0
 
 
 @pytest.mark.long
 @pytest.mark.timed
-async def test_the_will_of_a_device_that_stays_away_is_published_once(bed, tier, away_s, hold_s, quick):
+@pytest.mark.alone
+@pytest.mark.parametrize("has_holds", [False], ids=["by default"])
+async def test_planned_changes_publish_each_will_in_time_and_lose_no_message(bed, tier, away_s, quick):
+    fleet = await connected(bed, TIER, 120 if quick else 1000, away_s)
+    for change in (restart_each_instance, upgrade_all_instances_and_end_the_old_processes, empty_each_broker, level_the_brokers):
+        before = fleet.reconnects
+        await change(tier, fleet)
+        assert sorted(await fleet.wills(tier)) == fleet.closed_with_will() != [], change.__name__
+        assert {value for value, _ in fleet.ledger.presence.values()} == {BIRTH}, change.__name__
+        await fleet.assert_no_message_is_missing()
+        print(f"\n{change.__name__}: {fleet.reconnects - before} reconnects of {len(fleet.clients)} clients, no message lost")
+        assert fleet.reconnects > before
+
+
+@pytest.mark.long
+@pytest.mark.timed
+async def test_the_held_will_of_a_device_that_stays_away_is_published_once(bed, tier, away_s, hold_s, quick):
     fleet = await connected(bed, TIER, 40 if quick else 200, away_s)
     with_will = sorted(client.id for client in fleet.clients if client.kind.has_will)
     fleet.keep_those_with_wills_away()
@@ -140,6 +176,7 @@ async def test_the_will_of_a_device_that_stays_away_is_published_once(bed, tier,
     await tier[0].command("kick", "127.0.0.0/8")
     await eventually(lambda: len(fleet.ledger.wills), lambda count: count >= len(with_will), hold_s + 5)
     assert sorted(await fleet.wills(tier)) == with_will
+    assert await ended_holds(tier, "published") == len(with_will)
 
 
 HAPROXY = f"""{HAPROXY_DEFAULTS}

@@ -16,7 +16,6 @@ from .bed import TIER, A, B, C, eventually, start, throughout, until_up
 CONFIG = f"""
 instance.workers = 2
 instance.handover = "$name.sock"
-instance.handover_drain = "0s"
 log.access = "errors"
 [[listeners]]
 name = "devices"

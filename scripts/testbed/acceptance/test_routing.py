@@ -7,7 +7,7 @@ import pytest
 
 from ..stream import Target
 from ..subscribers import Subscribers
-from .bed import A, B, C, D, configure, eventually, throughout, until_endpoint, until_up
+from .bed import HOLDS, A, B, C, D, configure, ended_holds, eventually, throughout, until_endpoint, until_up
 from .links import PROBE_TOPIC, bridged
 
 HUB, OTHER_HUB = "127.0.0.25", "127.0.0.26"
@@ -88,9 +88,10 @@ async def test_a_broker_that_is_cut_off_is_named_avoided_and_used_again(bed):
 
 
 @pytest.mark.timed
-async def test_empty_after_moves_the_clients_without_wills_while_the_others_have_room(bed):
+@pytest.mark.parametrize("holds", ["", HOLDS], ids=["by default", "with holds"])
+async def test_empty_after_moves_the_clients_while_the_others_have_room(bed, holds):
     _, links = await cluster(bed, A, B, C)
-    text = config(A, B, C, routing=', empty_after = "1s"')
+    text = holds + config(A, B, C, routing=', empty_after = "1s"')
     tier = await bed.tier(text.replace("endpoints =", "max_connections = 4\nendpoints ="))
     async with subscribers(tier) as devices:
         await devices.attach_application(Target(C, 1883))
@@ -105,7 +106,11 @@ async def test_empty_after_moves_the_clients_without_wills_while_the_others_have
             member.write_config(member.config.read_text().replace("max_connections = 4\n", ""))
             await member.command("reload")
         await eventually(lambda: counts(tier[0]), lambda found: found[2] == 0 and sum(found) == 9)
-        await throughout(1, lambda: devices.wills == 0)
+        moved = await eventually(lambda: devices.connects - 9, lambda count: count == 3)
+        held = moved if holds else 0
+        await eventually(lambda: ended_holds(tier, "released"), lambda count: count == held)
+        await eventually(lambda: devices.wills == moved - held)
+        await throughout(1, lambda: devices.wills == moved - held)
 
 
 @pytest.mark.timed

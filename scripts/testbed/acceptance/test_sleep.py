@@ -14,6 +14,7 @@ instance.workers = 2
 bind = "$host:1883"
 [pools.brokers]
 endpoints = ["127.0.0.21:1883", "127.0.0.22:1883"]
+on_down = "close"
 """
 THREADS = ("tidegate-0", "tidegate-1", "tidegate-closer")
 

@@ -18,7 +18,6 @@ health = { interval = "1s" }
 CONFIG = f"""
 instance.workers = 2
 instance.handover = "lb.sock"
-instance.handover_drain = "0s"
 log.access = "errors"
 [[listeners]]
 name = "mqtt"

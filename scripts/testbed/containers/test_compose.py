@@ -245,7 +245,8 @@ def test_the_deployment_serves_through_a_stop_a_death_and_scaling(deployment):
 
         with some_reconnect(devices):
             docker("stop", f"{PROJECT}_tidegate_1")
-        assert not any("will" in device.received for device in devices)
+        stayed = [device for device in devices if device.connects == 1]
+        assert {device.received.count("will") for device in stayed} == {sum(device.connects - 1 for device in devices)}
         with some_reconnect(devices):
             docker("kill", f"{PROJECT}_tidegate_2")
         with some_reconnect(devices):

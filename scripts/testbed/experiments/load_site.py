@@ -35,6 +35,7 @@ class Setup:
     pool: str = ""
     health_ms: int = 500
     transport: Transport = Transport.TCP
+    has_holds: bool = False
     # The last one does not run at first.
     has_late_instance: bool = False
     has_late_endpoint: bool = False
@@ -57,6 +58,8 @@ health = {{ probe = "tcp", interval = "{setup.health_ms}ms", fast_interval = "{m
 {setup.pool}
 {self._listener(host, setup.transport)}
 """
+        if setup.has_holds:
+            text += '[goodbye]\nhold = "30s"\n'
         if setup.kind == "tidegate":
             seeds = json.dumps([f"{seed}:{GOSSIP_PORT}" for seed in self.hosts[:3]])
             text += f'[cluster]\nbind = "{host}:{GOSSIP_PORT}"\nseeds = {seeds}\nkeys_file = "gossip.keys"\n'

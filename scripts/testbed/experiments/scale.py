@@ -2,6 +2,8 @@
 
 The brokers do not take sessions over, so they show when a will would follow its client. A broker cluster would publish such a will at the
 takeover. Fails if that happens, or if a member is taken for dead.
+
+It plays this twice. By default each close has to publish its will, and with holds each step has to cancel some.
 """
 
 import argparse
@@ -12,6 +14,7 @@ import time
 from collections.abc import Awaitable, Callable
 
 from ..process import SetupError, until
+from ..runs import add_holds_option, holds_to_play
 from .load_site import LoadSite, Setup, running
 
 BROKERS = 12
@@ -33,7 +36,7 @@ class Meter:
         self._lost = 0
 
     async def play(self, name: str, action: Callable[[], Awaitable[object]]) -> bool:
-        """Prints a row. Returns whether no member was lost, and no will followed its client."""
+        """Prints a row. Returns whether no member was lost, no will followed its client, and wills were held only with holds."""
         began, dropped = time.monotonic(), dropped_datagrams()
         await action()
         events = await self._events_until_quiet()
@@ -46,7 +49,8 @@ class Meter:
         self._lost += lost
         figures = (round(time.monotonic() - began - QUIET_S), len(ends), wills, len(overtaken), late, lost, dropped_datagrams() - dropped)
         print(f"| {name} | {' | '.join(map(str, figures))} |")
-        return late == 0 and lost == 0
+        are_wills_right = wills < len(ends) if ends and self._site.tier.setup.has_holds else wills == len(ends)
+        return late == 0 and lost == 0 and are_wills_right
 
     async def _events_until_quiet(self) -> list[tuple[str, int, int, str]]:
         events, deadline, last_at = [], time.monotonic() + STEP_TIMEOUT_S, time.monotonic()
@@ -63,8 +67,8 @@ class Meter:
         return self._site.clients.connected() == sum(self._site.counts()) == self._clients
 
 
-async def measure(instances: int, clients: int) -> bool:
-    async with running(Setup("tidegate", instances, BROKERS, clients, health_ms=2000)) as site:
+async def measure(instances: int, clients: int, has_holds: bool) -> bool:
+    async with running(Setup("tidegate", instances, BROKERS, clients, health_ms=2000, has_holds=has_holds)) as site:
         tier, meter = site.tier, Meter(site, clients)
 
         async def connect() -> None:
@@ -83,7 +87,7 @@ async def measure(instances: int, clients: int) -> bool:
 
         site.clients.all("wills")
         site.clients.all("reconnect 1000 2000")
-        print(f"{clients} clients on {instances} instances, {BROKERS} brokers\n")
+        print(f"\n{clients} clients on {instances} instances, {BROKERS} brokers, {'with' if has_holds else 'without'} holds\n")
         print("| | s | closed | wills | back before the close | will after the return | members lost | datagrams dropped |")
         print("|---" * 8 + "|")
         steps = (("all connect", connect), ("empty", lambda: tier.empty(0)), ("level", level), ("SIGTERM", stop))
@@ -94,8 +98,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/testbed.sh scale", description=__doc__)
     parser.add_argument("--instances", type=int, default=12, help="default: 12")
     parser.add_argument("--clients", type=int, default=96000, help="default: 96000; at most 9000 for each instance that stays")
+    add_holds_option(parser)
     options = parser.parse_args()
-    return int(not asyncio.run(measure(options.instances, options.clients)))
+    results = [asyncio.run(measure(options.instances, options.clients, has_holds)) for has_holds in holds_to_play(options)]
+    return int(not all(results))
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ..client import Client
 from ..instance import ADMIN_PORT, Json, http_get
-from ..ledger import Ledger
+from ..ledger import WILL, Ledger
 from ..mqtt import Version
 from ..process import run, until
 from ..script import ClientKind
@@ -27,6 +27,8 @@ CLIENTS = 300
 RESOURCES = {"requests": {"cpu": "100m"}}
 # A broker closes all its connections within this time when it ends.
 ENDING_S = 1.0
+# The chart's `settings` that turn holds on.
+HOLDS = {"goodbye": {"hold": "30s"}}
 
 
 def values(**more: object) -> Json:
@@ -44,6 +46,8 @@ class Installation:
         self.brokers = Brokers(Namespace(namespace_of_brokers) if namespace_of_brokers else self.namespace, self.ledger)
         self.clients: list[Client] = []
         self.hosts: list[str] = []
+        # Set by a test that installs `HOLDS`.
+        self.has_holds = False
         self._tasks: list[asyncio.Task[None]] = []
         # What was judged: the number of wills, and the time.
         self._wills, self._judged_at = 0, 0.0
@@ -224,18 +228,23 @@ class Installation:
         found = {
             "closed": sum(attempt.is_accepted for attempt in ended),
             "absent": CLIENTS - sum(self.counts()),
-            "false wills": len(self.ledger.wills) - self._wills,
+            "wills": len(self.ledger.wills) - self._wills,
             "failed connects": sum(not attempt.is_accepted for attempt in ended),
-            # A broker that ends delivers no more wills, so these would not be seen.
-            "ended with their broker": sum(broker is not None and own > broker - ENDING_S for own, broker in ends),
         }
+        if self.has_holds:
+            # A broker that ends delivers no more wills, so these would not be seen.
+            found["ended with their broker"] = sum(broker is not None and own > broker - ENDING_S for own, broker in ends)
+        else:
+            late = {will.attempt.client_id for will in self.ledger.wills[self._wills :]}
+            found["shown as offline"] = sum(self.ledger.presence[client_id][0] == WILL for client_id in late)
         self._wills, self._judged_at = len(self.ledger.wills), time.monotonic()
         print(f"\n  {what}: {', '.join(f'{count} {name}' for name, count in found.items())}; brokers {self.counts()}", end=" ")
         return found
 
     async def assert_unharmed(self, what: str) -> int:
-        """Returns the number of connections that were closed."""
+        """Returns the number of connections that were closed. Each has to publish its will, and with holds none may."""
         found = await self.harm(what)
         closed = found.pop("closed")
+        found["wills beyond those expected"] = found.pop("wills") - (0 if self.has_holds else closed)
         assert not any(found.values()), f"{found}\n{await self.namespace.describe()}"
         return closed

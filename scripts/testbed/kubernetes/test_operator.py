@@ -14,7 +14,7 @@ from ..emqx_node import API_PORT, EmqxNode
 from ..instance import ADMIN_PORT, Json, http_get
 from ..process import run, until
 from . import brokers, cluster
-from .installation import CLIENTS, Installation, values
+from .installation import CLIENTS, HOLDS, Installation, values
 from .namespace import TIMEOUT_S, eventually
 
 API_KEY = "key:secret"
@@ -78,7 +78,8 @@ async def test_an_evacuation_publishes_no_will_whether_the_503_or_the_loss_of_re
     await fresh.namespace.kubectl("create", "secret", "generic", "emqx-api-key", f"--from-literal=emqx.token={API_KEY}")
     # At this rate, moving the clients takes longer than DNS takes to drop a pod, as it does for a full node at the default rate.
     chosen = values(brokers={"selector": brokers.LABELS, "port": PORT, "apiKeySecret": "emqx-api-key"}, drainRate=2, maxConnections=CLIENTS)
-    await fresh.helm("install", chosen)
+    fresh.has_holds = True
+    await fresh.helm("install", chosen | {"settings": HOLDS})
     await fresh.settled()
     await fresh.knows_brokers()
     await fresh.connect()

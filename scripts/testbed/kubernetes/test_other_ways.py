@@ -11,10 +11,10 @@ import pytest
 
 from ..certificates import self_signed
 from ..instance import ADMIN_PORT, http_get
-from ..process import run
+from ..process import run, until
 from . import brokers, cluster
-from .installation import CHART, CLIENTS, RESOURCES, signal_container, values
-from .namespace import eventually
+from .installation import CHART, CLIENTS, HOLDS, RESOURCES, signal_container, values
+from .namespace import TIMEOUT_S, eventually
 
 RELEASED_CHART = brokers.ROOT / "tests/fixtures/released/chart"
 
@@ -55,10 +55,38 @@ async def assert_survives_a_kill(site):
     await eventually("the container has restarted", has_restarted)
     await site.settled()
     harm = await site.harm(f"killed with {counts[victim]} clients")
-    assert (harm["absent"], harm["closed"], harm["false wills"]) == (0, counts[victim], counts[victim])
+    assert (harm["absent"], harm["closed"], harm["wills"]) == (0, counts[victim], counts[victim])
+
+
+async def test_with_holds_planned_changes_publish_no_will(fresh):
+    """The brokers share no sessions, so only a hold keeps a closed client's will back."""
+    fresh.has_holds = True
+    await fresh.helm("install", values(settings=HOLDS))
+    await fresh.settled()
+    await fresh.brokers.give_tokens(await fresh.token())
+    await fresh.knows_brokers()
+    await fresh.connect()
+    async with fresh.without_errors():
+        await fresh.restart()
+        assert await fresh.assert_unharmed("restarted") >= CLIENTS
+        await fresh.upgrade(values(settings=HOLDS, replicas=2))
+        assert await fresh.assert_unharmed("scaled to 2") > 0
+
+        before = set(fresh.brokers.running())
+        await fresh.namespace.kubectl("rollout", "restart", f"statefulset/{brokers.NAME}")
+        assert await until(lambda: len(set(fresh.brokers.running()) - before) == 3, 2 * TIMEOUT_S)
+        assert await fresh.assert_unharmed("brokers restarted") >= CLIENTS
+        await fresh.level()
+        await fresh.assert_unharmed("levelled")
+    assert not await fresh.brokers.failed_hooks()
+    await fresh.namespace.kubectl("delete", "pod", min(await fresh.pod_names()))
+    await fresh.settled()
+    assert await fresh.assert_unharmed("deleted") > 0
 
 
 async def test_upgrade_from_the_last_release(fresh):
+    """That release holds wills by default, and the upgrade sets the key that keeps it so."""
+    fresh.has_holds = True
     await create_secrets(fresh)
     chosen = {
         "image": cluster.image("released"),
@@ -70,7 +98,7 @@ async def test_upgrade_from_the_last_release(fresh):
     await fresh.connect()
     secrets = await fresh.namespace.get("secrets/tidegate")
     image = f"image.repository={cluster.image('current')['repository']}"
-    await fresh.namespace.run("helm", "upgrade", "tidegate", str(CHART), "--reuse-values", "--set", image)
+    await fresh.namespace.run("helm", "upgrade", "tidegate", str(CHART), "--reuse-values", "--set", f"{image},settings.goodbye.hold=30s")
     await fresh.settled()
     assert await fresh.assert_unharmed("upgraded") >= CLIENTS
     assert fresh.is_level(5)

@@ -7,9 +7,10 @@ and the limits of open files are those of our systemd unit.
 `loadgen fleet` plays the devices and three brokers. Each device has its own address, a will and no MQTT keep-alive, and comes back 1 to 3 s
 after a close. The brokers share their sessions, and count a will when a session ends, or is taken over, without a DISCONNECT.
 
-Each step names the devices that it will close, once each. It fails if any other close happens, a will is published, a device stays out, a
-message is not acknowledged, a process dies, or an instance logs another as lost. A quiet device does not notice a close whose reset was
-dropped, so each step also counts the kernel's established sockets. The run ends early if the fleet does not recover from a step.
+Each step names the devices that it will close, once each. It fails if any other close happens, a device stays out, a message is not
+acknowledged, a process dies, or an instance logs another as lost. Each planned close has to publish its will, and with --holds none may.
+Any other will is a fault. A quiet device does not notice a close whose reset was dropped, so each step also counts the kernel's established
+sockets. The run ends early if the fleet does not recover from a step.
 
 day                a storm, ten quiet minutes, a message to all, commands, a reload, an upgrade, `empty`, a killed broker, a stop. One
                    client in a hundred has TLS. The core carries about 400 TLS connects a second, so a higher --tls-percent needs
@@ -17,7 +18,7 @@ day                a storm, ten quiet minutes, a message to all, commands, a rel
 quiet-and-upgrade  also fails if the memory for each connection differs by over a tenth between a tenth of the fleet and all of it
 firmware           1 MB for each of 1000 slow receivers, which may be closed with their wills. No result if the guest reaches `tcp_mem`.
 
-HAProxy skips the commands, the reload and the upgrade, and its planned closes may publish wills.
+HAProxy skips the commands, the reload and the upgrade.
 
 On the host:     __main__ reads the options; guest packs the guest's files and runs QEMU
 In the guest:    scenarios plays the steps on a stage, which has the fleet, the balancers and the kernel's counters

@@ -25,7 +25,9 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="scripts/testbed.sh large", description=__doc__)
     parser.add_argument("scenario", nargs="?", choices=SCENARIOS, default="day")
     parser.add_argument("--clients", type=positive, metavar="N", help="the size; in firmware, the idle clients")
-    parser.add_argument("--haproxy", action="store_true", help="run HAProxy in tidegate's place")
+    balancer = parser.add_mutually_exclusive_group()
+    balancer.add_argument("--haproxy", action="store_true", help="run HAProxy in tidegate's place")
+    balancer.add_argument("--holds", action="store_true", help="set goodbye.hold, so that no planned close may publish a will")
     parser.add_argument("--shipped-sysctls", action="store_true", help="apply deploy/systemd/90-tidegate.conf")
     parser.add_argument("--quiet-minutes", type=positive, metavar="N", help="default: 10 in the day, else 5")
     parser.add_argument("--tls-percent", type=float, default=1, metavar="N", help="day: the share of clients with TLS (default: 1)")
@@ -50,6 +52,7 @@ def _plan(options: argparse.Namespace) -> Plan:
         clients,
         is_haproxy=options.haproxy,
         has_shipped_sysctls=options.shipped_sysctls,
+        has_holds=options.holds,
         tls_clients=round(clients * options.tls_percent / 100) if is_day else 0,
         quiet_minutes=options.quiet_minutes or (10 if is_day else 5),
         closes_per_second=options.rate,
@@ -69,7 +72,9 @@ def main() -> int:
     plan = _plan(options)
     if not 10 <= plan.clients <= CLIENTS_MAX - plan.receivers:
         parser.error(f"the size must be from 10 to {CLIENTS_MAX}, which is what the descriptors of our unit file allow")
-    print(f"{plan.scenario} with {plan.clients} clients behind {'HAProxy' if plan.is_haproxy else 'tidegate'}")
+    print(
+        f"{plan.scenario} with {plan.clients} clients behind {'HAProxy' if plan.is_haproxy else 'tidegate'}{' with holds' if plan.has_holds else ''}"
+    )
     try:
         with tempfile.TemporaryDirectory(prefix="testbed-large-") as folder:
             return guest.run(plan, guest.pack(plan, Path(folder)), 60 * options.timeout_minutes)

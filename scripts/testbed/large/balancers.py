@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 from .kernel import Cgroup, local_ports
-from .plan import BROKERS, INSTANCES, PLAIN_PORT, TLS_PORT, WORKERS, Plan
+from .plan import BROKERS, HOLD_S, INSTANCES, PLAIN_PORT, TLS_PORT, WORKERS, Plan
 
 FOLDER = Path("/tmp/tier")
 TOKEN_FILE = FOLDER / "admin.token"
@@ -91,6 +91,8 @@ class Tidegate(Balancer):
         text = f"{before}[instance]\nworkers = {WORKERS}\n{after}"
         if self.sources:
             text += f"source_addresses = {json.dumps(self.sources)}\n"
+        if plan.has_holds:
+            text += f'[goodbye]\nhold = "{HOLD_S}s"\n'
         if plan.stop_rate:
             text += f'[drain]\nrate = {plan.stop_rate}\ntimeout = "{plan.stop_timeout_s}s"\n'
         self._file.write_text(text)

@@ -12,8 +12,9 @@ DESCRIPTORS = 1_048_576
 CLIENTS_MAX = 520_000
 # As on a host with 16 cores. The guest has one, on which they take turns.
 WORKERS = 16
-# The defaults of drain.delay, drain.grace and goodbye.hold, and the second that a stop keeps in reserve.
-STOP_OVERHEAD_S = 38
+# The defaults of drain.delay and drain.grace, and the second that a stop keeps in reserve.
+STOP_OVERHEAD_S = 8
+HOLD_S = 30
 # The guest's core serves several times as many, so these only end a wait that has failed already.
 CLIENTS_PER_SECOND_MIN = 500
 HANDSHAKES_PER_SECOND_MIN = 50
@@ -25,6 +26,7 @@ class Plan:
     clients: int
     is_haproxy: bool = False
     has_shipped_sysctls: bool = False
+    has_holds: bool = False
     tls_clients: int = 0
     quiet_minutes: int = 0
     closes_per_second: int = 1000
@@ -58,7 +60,7 @@ class Plan:
         """The drain.timeout that the manual advises for `stop_rate`."""
         if self.stop_rate is None:
             return None
-        return STOP_OVERHEAD_S + math.ceil(self.clients / self.stop_rate)
+        return STOP_OVERHEAD_S + (HOLD_S if self.has_holds else 0) + math.ceil(self.clients / self.stop_rate)
 
     @property
     def patience_s(self) -> float:

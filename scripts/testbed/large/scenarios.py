@@ -24,6 +24,8 @@ SCRAPES = 2
 DECAY_S = 15
 # The kernel keeps no peak of the sockets' memory, and they can fill a cgroup in half a second.
 SAMPLE_S = 0.1
+# For so long, an old process has to keep its clients.
+KEPT_S = 30
 
 
 def day(stage: Stage) -> None:
@@ -131,7 +133,7 @@ def query(stage: Stage, instance: Tidegate) -> None:
 
 
 def upgrade(stage: Stage, instance: Tidegate) -> None:
-    with stage.step("upgrade", closes="tls"):
+    with stage.planned_close("upgrade", closes="tls"):
         old = instance.process
         began = time.monotonic()
         instance.start()
@@ -139,10 +141,13 @@ def upgrade(stage: Stage, instance: Tidegate) -> None:
             if not stage.until(lambda: old.poll() is not None or b"connections moved to the new process" in instance.news()):
                 raise BalancerError("the connections have not moved to the new process")
             note(f"the plain connections have moved after {time.monotonic() - began:.1f} s")
-        elif not stage.until(lambda: stage.counts().to_be_closed < stage.devices):
+        elif not stage.until(lambda: b" started instance" in instance.news()):
             raise BalancerError("the new process has not taken over")
         if stage.plan.tls_clients:
-            note("SIGTERM to the old process, which would otherwise take 15 minutes to close the clients with TLS")
+            stage.sleep(KEPT_S)
+            if closed := stage.plan.tls_clients - stage.counts().to_be_closed:
+                stage.fail(f"the old process has closed {closed} clients by itself")
+            note("SIGTERM to the old process, which would otherwise keep the clients with TLS")
             note(_describe_stop(stage.plan))
             old.terminate()
         if not stage.until(lambda: old.poll() is not None, extra_s=stage.plan.stop_timeout_s or 0):
@@ -152,7 +157,7 @@ def upgrade(stage: Stage, instance: Tidegate) -> None:
 
 
 def empty(stage: Stage, broker: int) -> None:
-    with stage.step("empty", closes=str(broker), allows_wills=stage.plan.is_haproxy):
+    with stage.planned_close("empty", closes=str(broker)):
         stage.first.empty(broker, stage.plan.closes_per_second)
         stage.settle()
         if left := stage.counts().sessions[broker]:
@@ -163,7 +168,7 @@ def empty(stage: Stage, broker: int) -> None:
 def stop(stage: Stage) -> None:
     plan = stage.plan
     instance = stage.first
-    with stage.step("stop", closes="all", allows_wills=plan.is_haproxy):
+    with stage.planned_close("stop", closes="all"):
         if isinstance(instance, Tidegate):
             note(_describe_stop(plan))
         stage.announce(stage.instances[1])

@@ -128,6 +128,15 @@ class Stage:
         if unnoticed or not after.is_settled(self.devices):
             raise BalancerError("the fleet has not recovered, so further steps would only repeat these faults")
 
+    @contextlib.contextmanager
+    def planned_close(self, name: str, closes: str) -> Iterator[None]:
+        """A step in which each closed device gets its will, or with holds none does."""
+        before = self._judged
+        with self.step(name, closes=closes, allows_wills=not self.plan.has_holds):
+            yield
+        if not self.plan.has_holds:
+            self.fail(*verdict.of_plain_closes(before, self._judged))
+
     def _judge_log(self, instance: Balancer) -> None:
         warnings = instance.take_warnings()
         for line in warnings[:WARNINGS_SHOWN]:

@@ -44,6 +44,12 @@ def of_fleet(before: Counts, after: Counts, devices: int, *, allows_wills: bool 
     return faults
 
 
+def of_plain_closes(before: Counts, after: Counts) -> list[str]:
+    """Without holds, each planned close publishes its will."""
+    missing = (after.closed_with_cause - before.closed_with_cause) - (after.wills - before.wills)
+    return [f"{missing} wills were not published"] if missing > 0 else []
+
+
 def of_sockets(established: int, connected: int) -> list[str]:
     """A quiet device never learns of a close whose reset was dropped, but the kernel's count of sockets shows it."""
     missing = SOCKETS_PER_CLIENT * connected - established

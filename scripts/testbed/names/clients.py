@@ -80,8 +80,14 @@ async def stop(world: World) -> bool:
     clients += world.arrive(150, over_s=15)
     await world.tier.stop(0)
     await world.site.all_connected()
-    failed, wills = world.failed_connects(clients), len(world.ledger.wills)
-    return report(f"planned stop of the first of {shares(before)}: {failed} failed connects, {wills} wills", failed == wills == 0)
+    failed = world.failed_connects(clients)
+    wills, are_wills_right = world.judge_wills()
+    return report(f"planned stop of the first of {shares(before)}: {failed} failed connects, {wills}", failed == 0 and are_wills_right)
+
+
+async def stop_with_holds(world: World) -> bool:
+    await world.turn_holds_on()
+    return await stop(world)
 
 
 async def hidden(world: World) -> bool:
@@ -130,12 +136,19 @@ async def level(world: World) -> bool:
         await asyncio.sleep(0.5)
     took_s = time.monotonic() - began
     await world.site.all_connected()
-    instances, brokers, wills = await world.loads(), world.site.counts(), len(world.ledger.wills)
+    instances, brokers = await world.loads(), world.site.counts()
+    wills, are_wills_right = world.judge_wills()
     text = (
         f"instances {shares(before)} -> {shares(instances)} in {took_s:.0f} s, brokers {shares(brokers)}, "
-        f"{world.ledger.dropped() - closed} closed, {world.failed_connects(clients)} failed connects, {wills} wills"
+        f"{world.ledger.dropped() - closed} closed, {world.failed_connects(clients)} failed connects; with the restarts {wills}"
     )
-    return report(text, all(90 <= count <= 110 for count in instances) and all(99 <= count <= 101 for count in brokers) and wills == 0)
+    is_level = all(90 <= count <= 110 for count in instances) and all(99 <= count <= 101 for count in brokers)
+    return report(text, is_level and are_wills_right)
+
+
+async def level_with_holds(world: World) -> bool:
+    await world.turn_holds_on()
+    return await level(world)
 
 
 async def legacy(world: World) -> bool:

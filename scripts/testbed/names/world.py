@@ -33,6 +33,7 @@ def first(addresses: Sequence[str]) -> str:
 class NamedTier(Tidegate):
     # Further lines for [name_server].
     settings = ""
+    has_holds = False
 
     def write_config(self, instance: int) -> str:
         text = Path(super().write_config(instance)).read_text().replace("[instance]\n", '[instance]\nhandover = "handover.sock"\n')
@@ -44,6 +45,8 @@ name_servers = {json.dumps(dns.name_servers(len(self.hosts)))}
 records = ["_acme-challenge.eu TXT token", '@ CAA 0 issue "ca.example"']
 {self.settings}
 """
+        if self.has_holds:
+            text += '[goodbye]\nhold = "30s"\n'
         return str(self.instances[instance].write_config(text))
 
 
@@ -116,6 +119,17 @@ class World:
         config.write_text(f"nameserver {resolver}\n")
         mount = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/resolv.conf && exec "$@"', str(config)]
         self.processes.append(Process(self.folder / "programs.log", *mount, *command))
+
+    async def turn_holds_on(self) -> None:
+        """For the clients that connect from now on."""
+        self.tier.has_holds = True
+        await self.tier.reload()
+
+    def judge_wills(self) -> tuple[str, bool]:
+        """Each planned close has to publish its will, and with holds none may. Returns the figures, and whether they are right."""
+        closed, wills = self.ledger.dropped(), len(self.ledger.wills)
+        is_right = closed > 0 and wills == (0 if self.tier.has_holds else closed) and not self.site.wrong_presence()
+        return f"{closed} closed, {wills} wills", is_right
 
     async def loads(self) -> list[int]:
         return [sum(await instance.connections()) for instance in self.tier.instances]

@@ -7,7 +7,7 @@ from ..script import ClientKind
 HOLD_S = 4
 
 
-def harm(back_at=2.0, will_at=None, closed_at=0, lost_at=(), new_broker=1, lag_s=0.0, **traits):
+def harm(back_at=2.0, will_at=None, closed_at=0, lost_at=(), new_broker=1, lag_s=0.0, hold_s=HOLD_S, **traits):
     """Judges a client that is closed on broker 0 at the time 100. The other times count from there."""
     ledger = Ledger()
     kind = ClientKind(**{"has_will": True, "talks": True, "away_s": math.inf if back_at is None else back_at} | traits)
@@ -16,11 +16,12 @@ def harm(back_at=2.0, will_at=None, closed_at=0, lost_at=(), new_broker=1, lag_s
     first.closed_at = 100 + closed_at
     if back_at is not None:
         second = ledger.begin_attempt("meter", 0)
+        second.opened_at = 100 + back_at
         second.broker, second.accepted_at, second.born_at = new_broker, 100 + back_at, 100 + back_at
     if will_at is not None:
         ledger.wills.append(Will(first, 0, 100 + will_at))
     ledger.deliveries += [Delivery(first, True, 100 + at, 100 + at) for at in lost_at]
-    return {each.harm for each in Judge(ledger, {"meter": kind}, HOLD_S, lambda *_: lag_s).findings()} - {Harm.CLOSED}
+    return {each.harm for each in Judge(ledger, {"meter": kind}, hold_s, lambda *_: lag_s).findings()} - {Harm.CLOSED}
 
 
 def test_a_clean_session_is_owed_what_was_sent_before_the_close():
@@ -38,6 +39,19 @@ def test_a_kept_session_is_owed_everything_if_it_is_resumed():
 
 def test_a_kept_session_may_lose_qos_0_only_until_the_first_has_ended_its_hold():
     assert [harm(lost_at=at, keeps_session=True, new_broker=0, qos=0) for at in ([1], [1, 2])] == [set(), {Harm.LOST_MESSAGE}]
+
+
+def test_without_holds_a_kept_session_is_owed_the_first_message_with_qos_0_too():
+    assert harm(hold_s=0, will_at=0, lost_at=[1], keeps_session=True, new_broker=0, qos=0) == {Harm.LOST_MESSAGE}
+
+
+def test_without_holds_each_will_comes_at_once():
+    assert [harm(hold_s=0, will_at=at) for at in (0.1, 1.5, None)] == [set(), {Harm.HELD_WILL}, {Harm.HELD_WILL}]
+
+
+def test_without_holds_a_delay_or_the_takeover_of_a_kept_session_may_keep_a_will_back():
+    assert harm(hold_s=0, will_delay_s=3) == set()
+    assert [harm(hold_s=0, back_at=at, keeps_session=True) for at in (0.1, 2)] == [set(), {Harm.HELD_WILL}]
 
 
 def test_a_client_that_stays_away_has_its_will_published():

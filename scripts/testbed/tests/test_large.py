@@ -36,6 +36,12 @@ def test_a_close_with_a_cause_excuses_one_will_where_that_is_allowed() -> None:
     assert verdict.of_fleet(BEFORE, replace(closed, wills=15), 9, allows_wills=True) == ["2 false wills"]
 
 
+def test_without_holds_each_planned_close_has_its_will() -> None:
+    closed = replace(BEFORE, closed_with_cause=13)
+    assert verdict.of_plain_closes(BEFORE, replace(closed, wills=11)) == ["2 wills were not published"]
+    assert not verdict.of_plain_closes(BEFORE, replace(closed, wills=13))
+
+
 def test_a_fleet_is_not_settled_before_its_expected_closes() -> None:
     assert BEFORE.is_settled(9)
     assert not BEFORE.is_settled(10)
@@ -67,7 +73,8 @@ def test_two_brokers_take_all_clients_within_half_of_the_ports(clients: int, cou
 
 def test_a_stop_has_the_default_times_unless_its_rate_is_lowered() -> None:
     assert Plan("day", 100_000).stop_timeout_s is None
-    assert Plan("day", 100_000, stop_rate=1000).stop_timeout_s == 138
+    assert Plan("day", 100_000, stop_rate=1000).stop_timeout_s == 108
+    assert Plan("day", 100_000, stop_rate=1000, has_holds=True).stop_timeout_s == 138
 
 
 def test_the_largest_quiet_guest_stays_below_16_gib() -> None:

@@ -2,6 +2,9 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
+import pytest
+
+from ..closes import CLOSES, prepared_for
 from ..cluster import ClusterSite
 from ..script import Layout, Zones
 from ..tidegate import Tidegate
@@ -20,6 +23,15 @@ def test_the_comparison_leaves_all_but_addresses_and_workers_at_the_default(tmp_
     assert set(written["instance"]) == {"name", "workers"}
     assert [set(listener) for listener in written["listeners"]] == [{"bind", "pool"}]
     assert [set(pool) for pool in written["pools"].values()] == [{"endpoints"}]
+
+
+@pytest.mark.parametrize("hold_s", [0, 4])
+@pytest.mark.parametrize("close", CLOSES)
+def test_a_planned_close_turns_on_only_what_it_is_about(close: str, hold_s: int, tmp_path: Path) -> None:
+    written = config(prepared_for(close, Layout(2, (1, 1), hold_s=hold_s)), tmp_path)
+    assert written.get("goodbye") == ({"hold": "4s"} if hold_s else None)
+    assert ("handover_drain" in written["instance"]) == (close == "upgrade")
+    assert ("on_down" in written["pools"]["brokers"]) == (close == "down")
 
 
 def test_zones_have_the_addresses_of_their_instances_and_brokers(tmp_path: Path) -> None:
