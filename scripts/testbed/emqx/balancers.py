@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 from collections.abc import Callable, Sequence
 
 from ..acceptance.bed import HAPROXY_DEFAULTS, Bed, eventually, listens, start, until_up
@@ -18,6 +19,13 @@ PLAIN_PORT, TLS_PORT = Transport.TCP.value + PORT_OFFSET, Transport.TLS.value + 
 # Two runs on one machine get different addresses.
 NETWORK = f"127.{100 + os.getpid() // 256 % 100}.{os.getpid() % 256}"
 GUIDE = "guide/5-emqx.md"
+# Longer than the default of `drain.timeout`.
+STOP_TIMEOUT_S = 90
+
+
+async def stop(process: Process) -> None:
+    process.send_signal(signal.SIGTERM)
+    await eventually(lambda: process.exit_code is not None, within_s=STOP_TIMEOUT_S)
 
 
 class InitTier:
@@ -38,6 +46,13 @@ class InitTier:
     def edit(self, change: Callable[[str], str]) -> None:
         for instance in self.instances:
             instance.write_config(change(instance.config.read_text()))
+
+    def turn_on_holds(self) -> None:
+        """After a reload, it only applies to the clients that connect later."""
+        self.edit(lambda text: 'goodbye.hold = "30s"\n' + text)
+
+    def speak_websocket(self) -> None:
+        self.edit(lambda text: text + 'transport = "ws"\n')
 
     async def follow_guide(self, heading: str) -> None:
         """Applies the settings of a section of guide 5 to the running instances."""

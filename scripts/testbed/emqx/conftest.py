@@ -3,7 +3,7 @@
 import asyncio
 import os
 import signal
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 
 import pytest
 
@@ -11,23 +11,37 @@ from ..acceptance.bed import Bed
 from ..process import call
 from ..stream import Target
 from .balancers import PLAIN_PORT, HAProxies, InitTier
-from .devices import Fleet
-from .nodes import Cluster, image
+from .devices import Fleet, Habits
+from .nodes import DURABLE_SESSIONS, Cluster, image
 from .sides import Sides
 
 # On each side.
 DEVICES = 60
 
 
-@pytest.fixture(scope="session")
-def shared_cluster() -> Iterator[Cluster]:
-    # Lets pytest remove the containers, as after Ctrl-C.
+@pytest.fixture(scope="session", autouse=True)
+def interruptible() -> None:
+    """Lets pytest remove the containers, as after Ctrl-C."""
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
+
+
+@pytest.fixture(scope="session")
+def shared_cluster() -> Iterator[Cluster]:
     cluster = Cluster(f"tidegate-emqx-{os.getpid()}")
     try:
         asyncio.run(cluster.create())
         print(f"\nEMQX {'.'.join(map(str, cluster.version))} of the image {image()}, nodes: {len(cluster.nodes)}")
+        yield cluster
+    finally:
+        asyncio.run(cluster.remove())
+
+
+@pytest.fixture
+def durable_node() -> Iterator[Cluster]:
+    cluster = Cluster(f"tidegate-emqx-durable-{os.getpid()}")
+    try:
+        asyncio.run(cluster.create(1, DURABLE_SESSIONS))
         yield cluster
     finally:
         asyncio.run(cluster.remove())
@@ -57,8 +71,8 @@ async def cluster(shared_cluster: Cluster, bed: Bed, request: pytest.FixtureRequ
 
 @pytest.fixture
 def new_fleet(bed: Bed) -> Callable[..., Fleet]:
-    def new(targets: Sequence[Target], node_host: str, **options: int) -> Fleet:
-        fleet = Fleet(targets, node_host, **options)
+    def new(targets: Sequence[Target], node_host: str, habits: Habits | None = None) -> Fleet:
+        fleet = Fleet(targets, node_host, habits or Habits())
         bed.cleanup.callback(fleet.stop)
         return fleet
 
@@ -67,18 +81,32 @@ def new_fleet(bed: Bed) -> Callable[..., Fleet]:
 
 @pytest.fixture
 async def tier(bed: Bed, cluster: Cluster) -> InitTier:
+    return await _start_tier(bed, cluster)
+
+
+@pytest.fixture
+def new_sides(bed: Bed, new_fleet: Callable[..., Fleet]) -> Callable[..., Awaitable[Sides]]:
+    """The files of `init --emqx` stay as they are."""
+
+    async def new(cluster: Cluster, devices: int, habits: Habits | None = None) -> Sides:
+        haproxies = HAProxies(bed, cluster.nodes)
+        tier, _ = await asyncio.gather(_start_tier(bed, cluster), haproxies.start())
+        targets = ([Target(host, PLAIN_PORT) for host in each.hosts] for each in (tier, haproxies))
+        sides = Sides(tier, haproxies, *(new_fleet(each, cluster.nodes[0].host, habits) for each in targets))
+        await sides.both(lambda fleet: fleet.join(devices))
+        return sides
+
+    return new
+
+
+@pytest.fixture
+async def sides(cluster: Cluster, new_sides: Callable[..., Awaitable[Sides]]) -> Sides:
+    return await new_sides(cluster, DEVICES)
+
+
+async def _start_tier(bed: Bed, cluster: Cluster) -> InitTier:
     tier = InitTier(bed, cluster.nodes)
     await tier.init()
     await tier.start()
     await tier.until_ready()
     return tier
-
-
-@pytest.fixture
-async def sides(bed: Bed, cluster: Cluster, tier: InitTier, new_fleet: Callable[..., Fleet]) -> Sides:
-    haproxies = HAProxies(bed, cluster.nodes)
-    await haproxies.start()
-    ours, theirs = (new_fleet([Target(host, PLAIN_PORT) for host in each.hosts], cluster.nodes[0].host) for each in (tier, haproxies))
-    sides = Sides(tier, haproxies, ours, theirs)
-    await sides.both(lambda fleet: fleet.join(DEVICES))
-    return sides

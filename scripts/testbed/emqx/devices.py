@@ -1,7 +1,7 @@
-"""Devices with a will and a persistent session, and the application that sends them numbered messages with QoS 1.
+"""Devices with a persistent session, and the application that sends them numbered messages.
 
 Of four devices, three use Paho and one gmqtt. Half speak MQTT 5.0, and half 3.1.1. A device that has lost its connection tries the next
-address after a short pause, and subscribes again.
+address after a pause, and subscribes again. If it has a will, it then publishes "online" to the will's topic.
 """
 
 import asyncio
@@ -12,7 +12,8 @@ import random
 import threading
 import time
 import uuid
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 import gmqtt
@@ -23,6 +24,7 @@ from paho.mqtt.properties import Properties
 from ..acceptance.bed import eventually
 from ..connection import Connection
 from ..mqtt import Connect, Message, Version
+from ..process import SETUP_TIMEOUT_S, until
 from ..stream import Target
 from .nodes import APPLICATION_PORT, PASSWORD, START_TIMEOUT_S, USER
 
@@ -33,9 +35,43 @@ SESSION_EXPIRY_S = 3600
 MESSAGES_PER_S = 4
 # The codes of a CONNACK for "bad user name or password" and "not authorized", in MQTT 3.1.1 and 5.0.
 DENIALS = (4, 5, 0x86, 0x87)
+ONLINE, OFFLINE = b"online", b"offline"
 
 # It logs each refused connection as an error.
 logging.getLogger("gmqtt").setLevel(logging.CRITICAL)
+
+
+@dataclass(frozen=True)
+class Habits:
+    """How the devices of a fleet and their application behave."""
+
+    messages_per_s: int = MESSAGES_PER_S
+    qos: int = 1
+    user: str = USER
+    pause_s: tuple[float, float] = PAUSE_S
+    # Every so-manyth device has no will. A number that shares no factor with 24 meets both libraries and versions, and all addresses.
+    no_will_every: int | None = None
+    # Each Paho device answers every so-manyth message with a report, which has QoS 1. gmqtt does not show a PUBACK.
+    reports_every: int | None = None
+    # Otherwise the devices begin at different addresses.
+    stay_together: bool = False
+
+
+@dataclass(frozen=True)
+class Presence:
+    """What the application has received from the devices."""
+
+    # Of devices with a will.
+    closes: int
+    # Devices that have not got exactly one will for each close.
+    with_other_wills: int
+    marked_offline: int
+    # Those that EMQX has acknowledged.
+    reports: int
+    lost_reports: int
+
+    def __str__(self) -> str:
+        return f"{self.closes} closes with a will, {self.marked_offline} marked offline, {self.lost_reports} of {self.reports} reports lost"
 
 
 @dataclass(frozen=True)
@@ -62,40 +98,52 @@ class _Gmqtt(gmqtt.Client):
 
 
 class Device:
-    def __init__(self, fleet: str, number: int, targets: Sequence[Target], password: str) -> None:
+    def __init__(self, fleet: str, number: int, targets: Sequence[Target], password: str, habits: Habits) -> None:
         self.id = f"{fleet}-{number}"
+        self.will_topic, self.report_topic = f"wills/{fleet}/{number}", f"reports/{fleet}/{number}"
+        self.has_will = not habits.no_will_every or number % habits.no_will_every != 0
         self.received: set[int] = set()
+        self.acknowledged_reports: set[int] = set()
         self.uses_tls = False
+        self.is_connected = False
         self.connects = 0
         self.denials = 0
         self.lost_sessions = 0
         # On the monotonic clock.
         self.accepted_at = 0.0
-        self._topic, self._will_topic = f"news/{fleet}", f"wills/{fleet}/{number}"
+        self._number, self._habits = number, habits
+        self._topic = f"news/{fleet}"
+        self._reports = itertools.count()
         self._uses_gmqtt = number % 4 == 3
         self._version = Version.V5 if number // 4 % 2 else Version.V3_1_1
-        self._targets = itertools.islice(itertools.cycle(targets), number % len(targets), None)
+        self._targets = itertools.islice(itertools.cycle(targets), 0 if habits.stay_together else number % len(targets), None)
         self._password = password
         self._has_subscribed = False
 
-    async def run(self) -> None:
+    async def run(self, before_return: Callable[["Device"], Awaitable[None]]) -> None:
         for target in self._targets:
             self.uses_tls = target.tls is not None
             with contextlib.suppress(OSError):
                 await (self._serve_gmqtt(target) if self._uses_gmqtt else self._serve_paho(target))
-            await asyncio.sleep(random.uniform(*PAUSE_S))
+            was_connected, self.is_connected = self.is_connected, False
+            await asyncio.sleep(random.uniform(*self._habits.pause_s))
+            if was_connected:
+                await before_return(self)
 
     def _on_connack(self, client: paho.Client | gmqtt.Client, code: int, is_session_present: bool) -> None:
         if code:
             self.denials += code in DENIALS
             return
         self.connects += 1
+        self.is_connected = True
         self.accepted_at = time.monotonic()
         if self._has_subscribed and not is_session_present:
             self.lost_sessions += 1
             self._has_subscribed = False
         # After a freeze, EMQX can report a session as present that lacks the subscription.
         client.subscribe(self._topic, qos=1)
+        if self.has_will:
+            client.publish(self.will_topic, ONLINE)
 
     def _on_suback(self, *_: object) -> None:
         self._has_subscribed = True
@@ -109,13 +157,28 @@ class Device:
         client = paho.Client(
             paho.CallbackAPIVersion.VERSION2, self.id, protocol=self._version.value, reconnect_on_failure=False, **settings
         )
-        client.username_pw_set(USER, self._password)
-        client.will_set(self._will_topic, "offline", qos=1)
+        client.username_pw_set(self._habits.user, self._password)
+        if self.has_will:
+            client.will_set(self.will_topic, OFFLINE, qos=1)
         if target.tls:
             client.tls_set_context(target.tls)
         client.on_connect = lambda client, _data, flags, code, _properties: self._on_connack(client, code.value, flags.session_present)
         client.on_subscribe = self._on_suback
-        client.on_message = lambda _client, _data, message: self.received.add(int(message.payload))
+        # By packet id.
+        unacknowledged: dict[int, int] = {}
+
+        def on_message(_client: paho.Client, _data: object, message: paho.MQTTMessage) -> None:
+            number, every = int(message.payload), self._habits.reports_every
+            self.received.add(number)
+            if every and (number + self._number) % every == 0:
+                report = next(self._reports)
+                unacknowledged[client.publish(self.report_topic, str(report), qos=1).mid] = report
+
+        def on_publish(_client: paho.Client, _data: object, packet_id: int, *_: object) -> None:
+            if packet_id in unacknowledged:
+                self.acknowledged_reports.add(unacknowledged.pop(packet_id))
+
+        client.on_message, client.on_publish = on_message, on_publish
 
         def serve() -> None:
             with contextlib.suppress(OSError):
@@ -135,9 +198,9 @@ class Device:
 
     async def _serve_gmqtt(self, target: Target) -> None:
         """Returns when the connection has ended."""
-        will = gmqtt.Message(self._will_topic, "offline", qos=1)
+        will = gmqtt.Message(self.will_topic, OFFLINE, qos=1) if self.has_will else None
         client = _Gmqtt(self.id, clean_session=False, will_message=will, session_expiry_interval=SESSION_EXPIRY_S)
-        client.set_auth_credentials(USER, self._password)
+        client.set_auth_credentials(self._habits.user, self._password)
         has_ended = asyncio.Event()
         client.on_connect = lambda client, flags, code, _properties: self._on_connack(client, code, bool(flags & 1))
         client.on_subscribe = self._on_suback
@@ -156,17 +219,34 @@ class Device:
 class Fleet:
     """The application connects to the node at `node_host`. It counts no will and sends no message while that node is down."""
 
-    def __init__(self, targets: Sequence[Target], node_host: str, messages_per_s: int = MESSAGES_PER_S) -> None:
+    def __init__(self, targets: Sequence[Target], node_host: str, habits: Habits) -> None:
         # Sessions outlive a scenario.
         self.name = uuid.uuid4().hex[:12]
         self.devices: list[Device] = []
-        self._targets = targets
+        # The payloads that the application has received, by topic.
+        self.inbox: defaultdict[str, list[bytes]] = defaultdict(list)
+        # Called for a device that has lost its connection, at the end of its pause.
+        self.before_return: Callable[[Device], Awaitable[None]] = lambda _: asyncio.sleep(0)
+        self._targets, self._habits = targets, habits
         self._numbers = itertools.count()
-        self._wills = 0
+        self._is_silent = False
         self._published = 0
         self._acknowledged: set[int] = set()
         self._application: Connection | None = None
-        self._tasks = [asyncio.create_task(self._listen(node_host)), asyncio.create_task(self._publish(messages_per_s))]
+        self._tasks = [asyncio.create_task(self._listen(node_host)), asyncio.create_task(self._publish())]
+
+    @property
+    def wills(self) -> int:
+        return sum(payloads.count(OFFLINE) for payloads in self.inbox.values())
+
+    @contextlib.contextmanager
+    def silent(self) -> Iterator[None]:
+        """The application sends nothing meanwhile."""
+        self._is_silent = True
+        try:
+            yield
+        finally:
+            self._is_silent = False
 
     def stop(self) -> None:
         for task in self._tasks:
@@ -174,8 +254,8 @@ class Fleet:
 
     def add(self, count: int, password: str = PASSWORD) -> list[Device]:
         """Starts more devices, and does not wait for them. Those with a wrong password are left out of all counts."""
-        added = [Device(self.name, next(self._numbers), self._targets, password) for _ in range(count)]
-        self._tasks += [asyncio.create_task(device.run()) for device in added]
+        added = [Device(self.name, next(self._numbers), self._targets, password, self._habits) for _ in range(count)]
+        self._tasks += [asyncio.create_task(device.run(lambda device: self.before_return(device))) for device in added]
         if password == PASSWORD:
             self.devices += added
         return added
@@ -214,9 +294,29 @@ class Fleet:
             missed=sum(missed),
             devices_that_missed=sum(map(bool, missed)),
             most_missed=max(missed),
-            wills=self._wills,
+            wills=self.wills,
             lost_sessions=sum(device.lost_sessions for device in devices),
             reconnects=sum(device.connects - 1 for device in devices),
+        )
+
+    async def presence(self) -> Presence:
+        """Call it when all devices are served. It gives their last messages time to reach the application."""
+        with_will = [device for device in self.devices if device.has_will]
+        reports = {device.report_topic: device.acknowledged_reports.copy() for device in self.devices}
+
+        def marked_offline() -> int:
+            return sum(self.inbox[device.will_topic][-1:] == [OFFLINE] for device in with_will)
+
+        def lost_reports() -> int:
+            return sum(len(numbers - set(map(int, self.inbox[topic]))) for topic, numbers in reports.items())
+
+        await until(lambda: marked_offline() == lost_reports() == 0, SETUP_TIMEOUT_S, interval_s=0.5)
+        return Presence(
+            closes=sum(device.connects - 1 for device in with_will),
+            with_other_wills=sum(self.inbox[device.will_topic].count(OFFLINE) != device.connects - 1 for device in with_will),
+            marked_offline=marked_offline(),
+            reports=sum(map(len, reports.values())),
+            lost_reports=lost_reports(),
         )
 
     async def _listen(self, node_host: str) -> None:
@@ -226,17 +326,23 @@ class Fleet:
                 async with asyncio.timeout(KEEP_ALIVE_S):
                     connection = await Connection.open(await Target(node_host, APPLICATION_PORT).open(), fields)
                 with contextlib.closing(connection):
+                    # With QoS 1, EMQX would drop reports whenever this process is slow to acknowledge them.
+                    connection.subscribe(f"reports/{self.name}/#", 0)
                     connection.subscribe(f"wills/{self.name}/#", 1, lambda: setattr(self, "_application", connection))
-                    async for _ in connection.messages():
-                        self._wills += 1
+                    async for message in connection.messages():
+                        self.inbox[message.topic].append(message.payload)
             self._application = None
             await asyncio.sleep(PAUSE_S[0])
 
-    async def _publish(self, per_s: int) -> None:
+    async def _publish(self) -> None:
         while True:
-            if self._application:
+            if self._application and not self._is_silent:
                 number = self._published
-                message = Message(f"news/{self.name}", str(number).encode(), qos=1)
-                self._application.publish(message, lambda number=number: self._acknowledged.add(number))
+                message = Message(f"news/{self.name}", str(number).encode(), self._habits.qos)
+                if message.qos:
+                    self._application.publish(message, lambda number=number: self._acknowledged.add(number))
+                else:
+                    self._application.publish(message)
+                    self._acknowledged.add(number)
                 self._published += 1
-            await asyncio.sleep(1 / per_s)
+            await asyncio.sleep(1 / self._habits.messages_per_s)

@@ -7,7 +7,7 @@ import json
 import os
 import re
 import urllib.request
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Any
 
 from ..acceptance.bed import eventually
@@ -28,6 +28,7 @@ CERTIFICATE_PORT = 1886
 # The name to which the stand-in for the image relays.
 RELAYED_TO = "shared-broker"
 USER, PASSWORD = "device", "the-right-password"
+USERS = "authentication/password_based:built_in_database/users"
 ADMIN_PASSWORD = "only-for-this-test-1"
 
 # What the nodes of the Compose files get in addition to their own settings.
@@ -43,6 +44,8 @@ SETTINGS = OBSERVED | {
     "EMQX_LISTENERS__TCP__CERTIFICATES__ENABLE_AUTHN": "false",
     "EMQX_LISTENERS__TCP__CERTIFICATES__ZONE": "certificates",
 }
+# For a single node, which then keeps its persistent sessions on disk.
+DURABLE_SESSIONS = {"EMQX_DURABLE_SESSIONS__ENABLE": "true", "EMQX_CLUSTER__DISCOVERY_STRATEGY": "singleton"}
 
 
 def image() -> str:
@@ -103,10 +106,10 @@ class Cluster:
         # KEY:SECRET
         self.api_key = ""
 
-    async def create(self) -> None:
-        hosts = await self._create_network()
+    async def create(self, size: int = NODES, settings: Mapping[str, str] | None = None) -> None:
+        hosts = await self._create_network(size)
         self.nodes = [Node(f"{self.network}-{number}", host) for number, host in enumerate(hosts, 1)]
-        variables = [f"--env={name}={value}" for name, value in SETTINGS.items()]
+        variables = [f"--env={name}={value}" for name, value in {**SETTINGS, **(settings or {})}.items()]
         for node in self.nodes:
             place = (f"--name={node.container}", f"--network={self.network}", f"--ip={node.host}", f"--network-alias={RELAYED_TO}")
             await run("docker", "run", "--detach", "--stop-timeout=60", *place, *variables, image())
@@ -116,6 +119,8 @@ class Cluster:
         self.api_key = await self.create_api_key("testbed")
         await self.until_formed()
         self.version = tuple(map(int, re.findall(r"\d+", (await self.api("nodes"))[0]["version"])[:3]))
+        # The API answers before the node has set up its logins.
+        await eventually(lambda: self.api(USERS), within_s=START_TIMEOUT_S)
         await self.set_password(USER, PASSWORD)
         await asyncio.sleep(SAVED_AFTER_S)
 
@@ -137,11 +142,14 @@ class Cluster:
             await eventually(lambda: running(node), lambda count: count == len(self.nodes), START_TIMEOUT_S)
 
     async def set_password(self, user: str, password: str) -> None:
-        users = "authentication/password_based:built_in_database/users"
-        if any(each["user_id"] == user for each in (await self.api(users))["data"]):
-            await self.api(f"{users}/{user}", "PUT", {"password": password})
+        if any(each["user_id"] == user for each in (await self.api(USERS))["data"]):
+            await self.api(f"{USERS}/{user}", "PUT", {"password": password})
         else:
-            await self.api(users, "POST", {"user_id": user, "password": password})
+            await self.api(USERS, "POST", {"user_id": user, "password": password})
+
+    async def delete_user(self, user: str) -> None:
+        """Its clients stay connected."""
+        await self.api(f"{USERS}/{user}", "DELETE")
 
     async def create_api_key(self, name: str, role: str | None = None, scopes: Sequence[str] = ()) -> str:
         """Returns KEY:SECRET. Without a role, the key may do everything. A version without scopes gets none."""
@@ -164,13 +172,13 @@ class Cluster:
         """Raises OSError if the request fails."""
         return await asyncio.to_thread(_request, node or self.nodes[0], method, path, body, basic_authorization(self.api_key))
 
-    async def _create_network(self) -> list[str]:
+    async def _create_network(self, size: int) -> list[str]:
         """Returns the nodes' addresses. A node's name has its address, and Docker only keeps those of a subnet that was named."""
         await run("docker", "network", "create", "--internal", self.network)
         subnet = await run("docker", "network", "inspect", "--format={{(index .IPAM.Config 0).Subnet}}", self.network)
         await run("docker", "network", "rm", self.network)
         await run("docker", "network", "create", "--internal", f"--subnet={subnet}", self.network)
-        return [str(ipaddress.ip_network(subnet)[11 + index]) for index in range(NODES)]
+        return [str(ipaddress.ip_network(subnet)[11 + index]) for index in range(size)]
 
     async def _join(self) -> None:
         first, *others = self.nodes

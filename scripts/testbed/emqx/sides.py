@@ -6,14 +6,15 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
-from ..outcomes import DEVIATIONS
 from .balancers import HAProxies, InitTier
-from .devices import MESSAGES_PER_S, PAUSE_S, Counts, Fleet
+from .devices import MESSAGES_PER_S, PAUSE_S, Counts, Fleet, Presence
 
 # Chance decides when a balancer's next check, which comes every 2 s, and a device's next attempt are due.
 PHASE_S = 2 + PAUSE_S[1]
 # EMQX can lose a message that is published just as a session moves. On a busy host, it lost 7 in 891 moves behind HAProxy.
 MOVES_PER_LOSS = 100
+# Chance exceeds this in less than one of 100 comparisons. It allows 6 against none.
+DEVIATIONS = 2.5
 
 Result = TypeVar("Result")
 
@@ -39,17 +40,30 @@ def assert_no_worse(ours: Counts, theirs: Counts) -> None:
     for what in ("reconnects", "wills", "lost_sessions", "devices_that_missed"):
         assert_no_more(what, getattr(ours, what), getattr(theirs, what))
     assert ours.most_missed <= theirs.most_missed + PHASE_S * MESSAGES_PER_S
+    if theirs.missed == 0:
+        assert_few_missed(ours, theirs)
 
 
 def assert_unharmed(ours: Counts, theirs: Counts | None = None) -> None:
-    """Judges planned closes, which may cost no will and no session."""
-    assert ours.wills == ours.lost_sessions == 0 < ours.messages, str(ours)
-    if theirs:
-        # This also shows that the application sees wills.
-        assert theirs.wills > 0
-        assert_no_more("missed messages", ours.missed, theirs.missed)
+    """Judges planned closes, which may cost no session, and hardly a message."""
+    assert ours.lost_sessions == 0 < ours.messages, str(ours)
+    assert_few_missed(ours, theirs)
+
+
+def assert_few_missed(ours: Counts, theirs: Counts | None) -> None:
+    """An excess over HAProxy has to be within chance, and within what EMQX may lose in so many moves."""
+    control = theirs.missed if theirs else 0
+    assert ours.missed - control <= math.ceil(ours.reconnects / MOVES_PER_LOSS), f"{ours}; HAProxy: {theirs}"
+    assert_no_more("missed messages", ours.missed, control)
+
+
+def assert_truly_reported(counts: Counts, presence: Presence, has_holds: bool = False) -> None:
+    """Judges planned closes of devices that all came back. Without holds, each close publishes one will, as behind any proxy."""
+    if has_holds:
+        assert counts.wills == 0, str(counts)
     else:
-        assert ours.missed <= math.ceil(ours.reconnects / MOVES_PER_LOSS)
+        assert counts.wills == presence.closes and presence.with_other_wills == 0, f"{counts}, {presence!r}"
+    assert presence.marked_offline == presence.lost_reports == 0, str(presence)
 
 
 def assert_no_more(what: str, ours: int, theirs: int) -> None:

@@ -16,7 +16,7 @@ from ..containers.host import Checkout
 from ..process import run
 from ..stream import Target
 from .nodes import NODES, OBSERVED, START_TIMEOUT_S, Node
-from .sides import assert_unharmed
+from .sides import assert_truly_reported, assert_unharmed
 
 DEVICES = 30
 PROJECT = f"tidegate-emqx-compose-{os.getpid()}"
@@ -69,7 +69,7 @@ def containers(services):
 
 @pytest.mark.cluster
 async def test_compose_file(project, new_fleet):
-    """The nodes form a cluster, and neither `empty` nor the restart of an instance publishes a will."""
+    """The nodes form a cluster, and neither `empty` nor the restart of an instance costs a session."""
     nodes, instances = [Node(*each) for each in containers(project.nodes).items()], containers(project.instances)
     first, *_, last = instances
 
@@ -95,4 +95,5 @@ async def test_compose_file(project, new_fleet):
     counts = await fleet.counts()
     print(counts, end=" ")
     assert_unharmed(counts)
+    assert_truly_reported(counts, await fleet.presence())
     assert counts.reconnects >= DEVICES // 2

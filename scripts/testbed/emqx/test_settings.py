@@ -10,8 +10,9 @@ from ..guide.pages import sections
 from ..guide.recipe import DOCS, Recipe, with_settings
 from ..stream import Target, Transport
 from .balancers import GUIDE, PLAIN_PORT, TLS_PORT, InitTier
+from .devices import Habits
 from .nodes import CERTIFICATE_PORT
-from .sides import assert_unharmed
+from .sides import assert_truly_reported, assert_unharmed
 
 DEVICES = 30
 # More than `admission` lets in at once.
@@ -65,11 +66,13 @@ class Reader:
 
 
 async def test_each_setting_of_the_guide(cluster, tier, new_fleet):
-    """The settings add up, so in the end they are all on together.
+    """The settings add up, so in the end they are all on together, and with holds.
 
     Those for an evacuation, for EMQX's limits and for a dead host are only loaded: they must be accepted, and raise no problem.
     """
-    fleet = new_fleet([Target(host, PLAIN_PORT) for host in tier.hosts], cluster.nodes[0].host, messages_per_s=2)
+    tier.turn_on_holds()
+    await tier.command("reload", "--all")
+    fleet = new_fleet([Target(host, PLAIN_PORT) for host in tier.hosts], cluster.nodes[0].host, Habits(messages_per_s=2))
     await fleet.join(DEVICES)
     reader = Reader(cluster, tier, fleet)
     steps = {
@@ -92,7 +95,9 @@ async def test_each_setting_of_the_guide(cluster, tier, new_fleet):
     lacking = "".join(f'; this version lacks "{heading}"' for heading, step in steps.items() if not step)
     print(f"{sum(map(bool, steps.values()))} settings, {counts}{lacking}", end=" ")
     assert_unharmed(counts)
+    assert_truly_reported(counts, await fleet.presence(), has_holds=True)
     assert counts.reconnects == len(fleet.devices)
+    assert sum([await instance.metric("held_wills_ended_total", how="released") for instance in tier.instances]) == len(fleet.devices)
 
 
 async def test_proxy_protocol_with_the_name_of_a_certificate(bed, cluster, new_fleet):
@@ -115,3 +120,4 @@ async def test_proxy_protocol_with_the_name_of_a_certificate(bed, cluster, new_f
     print(f"{names.count('meter-7')} of {DEVICES} devices have the name of their certificate, {counts}", end=" ")
     assert names == ["meter-7"] * DEVICES
     assert_unharmed(counts)
+    assert counts.wills == 0
