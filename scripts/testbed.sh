@@ -31,6 +31,7 @@ command_acceptance() {
     if [[ " $* " != *" --quick "* ]]; then
         case $tests in . | test_websocket.py*) need chromium=chromium node=nodejs /usr/share/nodejs/mqtt=node-mqtt && need_paho_java ;; esac
         case $tests in . | test_floating_address.py*) need keepalived=keepalived curl=curl sysctl=procps && need_newer_keepalived ;; esac
+        case $tests in . | test_old_processes.py*) need prometheus=prometheus ;; esac
         case $tests in . | test_recipes.py*) need curl=curl && need_traefik ;; esac
     fi
     need_python

@@ -418,7 +418,7 @@ groups:
           manual: docs/troubleshooting.md#instances-and-configuration
 
       - alert: TidegateMembersDisagree
-        # Each instance counts the others: n - 1 in a complete tier of n instances.
+        # Each instance counts the others: n - 1 in a complete tier of n instances. Old processes are not counted.
         expr: |
           min by (namespace) (sum by (namespace, instance) (tidegate_cluster_members{state=~"alive|indirect|leaving"})) + 1
             < count by (namespace) (up{job="tidegate"} == 1)
@@ -502,7 +502,7 @@ groups:
           manual: docs/troubleshooting.md#instances-and-configuration
 
       - alert: TidegateConfigurationDiffers
-        # The old process of an upgrade keeps its settings until it exits, and takes no new clients.
+        # The old process of an upgrade takes no new clients, so its settings do not matter.
         expr: max by (namespace) (tidegate_cluster_differing_pools{member!~".+[.]old-...."}) > 0
         for: 10m
         labels: {severity: warning}

@@ -8,6 +8,7 @@ use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::MemberResponse;
 use tidegate_api::route::FORCE;
 use tidegate_runtime::local_ports::LocalPorts;
+use tidegate_tier::members::view::is_old_process;
 use tidegate_tier::orders::resolve::OrderRequest;
 use tidegate_tier::ports::room::may_lack_ports;
 
@@ -26,6 +27,10 @@ pub(super) async fn closing_of_tier(backend: &dyn AdminBackend) -> ClosingView {
             all.sessions
                 .extend(sessions.map(|sessions| SessionsView { instance: instance(), ..sessions }));
             all.port_shortages.extend(view.port_shortages);
+            // Its instance has the same list, and knows which of them are members.
+            if !is_old_process(&member.member) {
+                all.old_processes.extend(view.old_processes);
+            }
         }
     }
     all

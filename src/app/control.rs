@@ -16,13 +16,14 @@ use crate::process::handover::OldProcess;
 use crate::process::listener_set::{ListenerSet, PreparedListeners};
 use crate::process::reload::{ReloadCounts, Reloader};
 use crate::process::signals::{ReceivedSignals, SignalHandlers};
-use crate::process::systemd::service::ReloadSocket;
+use crate::process::systemd::service::{self, ReloadSocket};
 use crate::process::upgrade::takeover;
 use crate::process::watch::config_file;
 use crate::process::watch::schedule::FileWatch;
 use crate::running::active_config::{ActiveConfig, ConfigDrift, ReloadRequest};
 use crate::running::cluster_link::ClusterLink;
 use crate::running::limits::ResourceLimits;
+use crate::running::member_queries::reload_old_processes;
 use crate::running::memory::BufferWatch;
 use crate::running::old_processes::OldProcesses;
 use crate::running::orders::file::{OrderFile, StoreErrorCollector};
@@ -30,6 +31,7 @@ use crate::running::own_sockets::OwnSockets;
 use crate::running::phase::InstancePhase;
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::PoolDependencies;
+use crate::running::predecessors::Predecessors;
 use crate::running::tier::Tier;
 use crate::running::watched_files::FileWatchHandle;
 use arc_swap::ArcSwap;
@@ -157,7 +159,7 @@ impl Control {
         let (files, loads) = FileWatchHandle::new();
         let drift = ConfigDrift::register(&self.metrics);
         let channels = ConfigChannels { active, drift, reloads, files };
-        self.start_watches(&pools, &channels, &tasks);
+        self.start_watches(&assembly, &channels, &tasks);
         let api =
             self.start_api(assembly.backend(&tier, &closer), store_error, &channels, &tasks)?;
         let lifecycle = assembly.lifecycle(&tier, &closer);
@@ -168,6 +170,7 @@ impl Control {
         listeners.commit(self.prepared, &self.config, &pools);
         if let Some(cluster) = tier.cluster() {
             serve_members(cluster, &api, &cluster_tasks).await;
+            tasks.spawn(reload_old_processes(cluster));
         }
         let admin = AdminServer::start(&self.config.admin, &api, self.admin_socket)
             .map_err(StartError::Admin)?;
@@ -223,6 +226,7 @@ impl Control {
         );
         let (old_process, inherited) = taking.await?;
         self.old_process = old_process;
+        assembly.predecessors.inherit(inherited.predecessors);
         let file = OrderFile::of(config, self.file.as_ref().map(|(path, _)| path.as_path()));
         let mut stored = file.as_ref().map(OrderFile::read).unwrap_or_default();
         stored.orders.extend(inherited.orders);
@@ -260,24 +264,34 @@ impl Control {
 
     /// Starts the tasks that watch the memory, the old processes, the metrics and the configuration
     /// file.
-    fn start_watches(&self, pools: &PoolSet, channels: &ConfigChannels, tasks: &Tasks) {
+    fn start_watches(&self, assembly: &Assembly, channels: &ConfigChannels, tasks: &Tasks) {
+        let Assembly { pools, predecessors, goodbyes, .. } = assembly;
         let ConfigChannels { active, drift, reloads, .. } = channels;
         let ResourceLimits { memory, connection_limit, buffers } = self.limits.clone();
         let buffers = BufferWatch::new(buffers, self.listeners.workers.clone());
         tasks.spawn(memory.watch(active.subscribe(), connection_limit, buffers));
         let listeners = Arc::clone(&self.listeners.active);
         let old = OldProcesses::register(&self.metrics, pools.clone(), listeners);
-        tasks.spawn(
-            old.clone().watch(Arc::clone(&self.listeners.goodbyes.returns), self.phase.subscribe()),
-        );
+        if service::handover_path(&self.config.instance).is_some() {
+            let phase = self.phase.subscribe();
+            tasks.spawn(old.clone().watch(
+                predecessors.clone(),
+                Arc::clone(&goodbyes.returns),
+                phase,
+            ));
+        }
         tasks.spawn(Arc::clone(&self.history).record(self.metrics.clone(), pools.clone(), old));
         if let Some((path, _)) = self.file.clone() {
-            tasks.spawn(config_file::watch(
-                path,
-                active.subscribe(),
-                drift.clone(),
-                reloads.clone(),
-            ));
+            let watch =
+                config_file::watch(path, active.subscribe(), drift.clone(), reloads.clone());
+            let mut phase = self.phase.subscribe();
+            // An old process would warn of each change that its instance has applied.
+            tasks.spawn(async move {
+                tokio::select! {
+                    () = watch => {}
+                    _ends = phase.wait_for(|phase| !phase.is_ready()) => {}
+                }
+            });
         }
     }
 
@@ -307,6 +321,7 @@ impl Control {
             metrics: self.metrics.clone(),
             history: Arc::clone(&self.history),
             phase: self.phase.clone(),
+            predecessors: Predecessors::default(),
             pools: PoolSet::default(),
             pool_deps: PoolDependencies {
                 resolver: Arc::new(ArcSwap::from_pointee(Resolver::new(&self.config.dns))),

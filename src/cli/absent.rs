@@ -11,10 +11,11 @@ use tidegate_api::views::{MemberView, MembersView};
 use tidegate_tier::members::view::{MemberState, is_old_process};
 use tidegate_tier::problems::{ProblemCause, Severity};
 
-/// Whether a command can succeed without this member: it has ended, or no seed stands for it.
+/// Whether a command can succeed without this member: it has ended, no seed stands for it, or it is
+/// an old process. The commands that need those use [`super::old_processes`].
 pub(super) fn is_excused(member: &MemberView) -> bool {
-    let is_lost = member.state == MemberState::Lost;
-    member.state == MemberState::Gone || is_lost && (member.removed || is_old_process(&member.id))
+    let is_removed = member.state == MemberState::Lost && member.removed;
+    member.state == MemberState::Gone || is_removed || is_old_process(&member.id)
 }
 
 /// Warns of the instances that a command does not wait for, although they have not ended in order.
@@ -120,6 +121,7 @@ mod tests {
             (json!({ "id": "b", "state": "lost" }), true, true),
             (json!({ "id": "a", "state": "lost", "removed": true }), false, false),
             (json!({ "id": "a.old-0a1b", "state": "lost" }), true, false),
+            (json!({ "id": "a.old-0a1b", "state": "leaving", "deaf": true }), true, false),
         ] {
             let counts = [MemberCountView { member: "a".into(), answered, connections: 0 }];
             let silent = silent_members(&view(&json!({ "members": [member] })), &counts);

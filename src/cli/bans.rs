@@ -3,6 +3,7 @@
 use super::absent::require_delivery;
 use super::api_client::Client;
 use super::argument::{ArgumentError, span_of};
+use super::old_processes;
 use super::output::{ban_lines, bans_table};
 use super::remote::{AdminArgs, ViewArgs};
 use clap::Args;
@@ -48,7 +49,8 @@ pub(super) fn ban(args: &BanArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let reason = args.reason.as_deref().unwrap_or("");
     let client = admin.client()?;
     admin.show(&client.ban(args.network, args.lasts, reason)?, ban_lines)?;
-    require_delivery(&client)
+    require_delivery(&client)?;
+    old_processes::require_reached(&client, &[])
 }
 
 pub(super) fn unban(args: &UnbanArgs, global: &AdminArgs) -> anyhow::Result<()> {

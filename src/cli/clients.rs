@@ -9,7 +9,7 @@ use super::output::{
     member_notes,
 };
 use super::remote::{AdminArgs, WideArgs, terminal_safe};
-use super::{print_line, try_print_line};
+use super::{old_processes, print_line, try_print_line};
 use anyhow::bail;
 use clap::builder::{ArgPredicate, NonEmptyStringValueParser};
 use clap::{Args, ValueEnum};
@@ -244,7 +244,9 @@ pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {
     warn_of_rate(&client, args.rate, |_| true);
     let response = client.kick(selector, args.id, args.rate)?;
     admin.show(&response, kick_lines)?;
-    require_all(&client, &response.view()?.members)?;
+    let counts = response.view()?.members;
+    require_all(&client, &counts)?;
+    old_processes::require_reached(&client, &counts)?;
     // `drain` accepts a broker's address without its port, but here a bare address selects clients.
     if !(args.id || admin.json)
         && response.view()?.connections == 0

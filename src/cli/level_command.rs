@@ -3,13 +3,13 @@
 use super::absent::require_all;
 use super::api_client::{ApiResponse, Client};
 use super::closing_notes::{note_wills, warn_of_rate};
-use super::eprint_line;
 use super::output::{
     affinity_line, instance_level_lines, kick_lines, left_out_lines, level_line, plain,
     reassigned_line, span,
 };
 use super::print_line;
 use super::remote::{AdminArgs, terminal_safe};
+use super::{counted, eprint_line};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ use tidegate_api::views::PoolView;
 use tidegate_tier::closing::brake::FIRST_CLIENTS;
 use tidegate_tier::closing::job::JobCause;
 use tidegate_tier::health::snapshot::EndpointState;
-use tidegate_tier::members::view::MemberState;
+use tidegate_tier::members::view::{MemberState, is_old_process};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -140,6 +140,12 @@ fn level_instances(client: &Client, args: &LevelArgs, admin: &AdminArgs) -> anyh
         if member.state == MemberState::Alive && !takes_part {
             let name = plain(&member.id);
             eprint_line(&format!("warning: {name} takes no clients now, and is left out"));
+        }
+        if is_old_process(&member.id) && member.connections > 0 && view.connections > 0 {
+            let (name, clients) = (plain(&member.id), counted(member.connections, "client"));
+            eprint_line(&format!(
+                "warning: {name} keeps {clients}, counted for its instance; only SIGTERM moves those"
+            ));
         }
     }
     if view.connections > 0 && !args.dry_run {

@@ -18,6 +18,7 @@ mod init;
 mod level_command;
 mod manual;
 mod name;
+mod old_processes;
 mod orders;
 pub(crate) mod output;
 mod reload;

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tidegate_api::views::{MemberView, ReloadView};
 use tidegate_runtime::error_chain::Chain;
-use tidegate_tier::members::view::{MemberState, is_old_process};
+use tidegate_tier::members::view::MemberState;
 use tidegate_tier::sort::SharedSort as _;
 
 /// How to reload.
@@ -104,7 +104,7 @@ fn reload_all(
     warn_of_absent(&listed);
     let lost = require_none_lost_elsewhere(&client, &listed);
     let mut members = listed.members;
-    members.retain(|member| !is_excused(member) && !is_old_process(&member.id));
+    members.retain(|member| !is_excused(member));
     let changes = if is_check { Vec::new() } else { client.reload(true)?.view()?.changes };
     let is_last = changes.iter().any(|change| change.key.starts_with("admin."));
     members.order_by_key(|member| (member.is_self == is_last, member.id.clone()));

@@ -15,7 +15,7 @@ use tidegate_runtime::clock::now;
 use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::instances::{InstanceLeveller, InstanceLoads, InstanceObstacle};
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
-use tidegate_tier::members::view::{Member, MemberState};
+use tidegate_tier::members::view::MemberState;
 use tidegate_tier::name::answer::Standing;
 use tidegate_tier::name::roster::SeenMember;
 
@@ -114,10 +114,6 @@ fn loads(
             entries.any(|entry| *entry.member == *name && entry.standing <= Standing::Levelling)
         })
     };
-    // The clients of an old process are not in the count of its instance, so the loads are unknown.
-    if view.as_ref().is_some_and(|view| view.counting().any(Member::is_old_process)) {
-        return Err(InstanceObstacle::Members);
-    }
     let members = view.as_deref().map(SeenMember::all_of).unwrap_or_default();
     if !takes_part(own_name) || members.iter().any(|member| member.state == MemberState::Leaving) {
         return Err(InstanceObstacle::Members);
@@ -126,8 +122,7 @@ fn loads(
         members.into_iter().filter(|member| member.state.counts() && takes_part(&member.id));
     let (names, others) =
         members.filter_map(|member| Some((member.id, member.record?.connections))).unzip();
-    Ok((
-        InstanceLoads { own: pools.load().connections(), held: holds.held() as u64, others },
-        names,
-    ))
+    let kept = view.map_or(0, |view| view.connections_kept_for(own_name));
+    let own = pools.load().connections() + kept;
+    Ok((InstanceLoads { own, held: holds.held() as u64, kept, others }, names))
 }

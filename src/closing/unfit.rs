@@ -14,6 +14,7 @@ use tidegate_tier::closing::unfit::{
 };
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointSnapshot;
+use tidegate_tier::members::view::is_old_process;
 use tidegate_tier::problems::{Problem, ProblemCause, Severity};
 
 type Emptying = Result<Vec<EndpointId>, UnfitObstacle>;
@@ -46,7 +47,7 @@ pub(crate) fn unfit_obstacle(pool: &Pool, view: &EndpointSnapshot) -> Option<Str
         return cut_off(pool).err().map(|obstacle| obstacle.to_string());
     }
     view.evacuating_since.and(pool.settings().empty_evacuating_after)?;
-    if view.confirmed_evacuation(!pool.peers().is_empty()).is_none() {
+    if view.confirmed_evacuation(has_other_instances(pool)).is_none() {
         return Some("no other instance sees the evacuation".to_owned());
     }
     let kind = pool.evacuations.borrow().kinds.get(&view.id())?.clone();
@@ -85,13 +86,18 @@ fn evacuating(pool: &Pool) -> Emptying {
     let Some(grace) = pool.settings().empty_evacuating_after else {
         return Ok(Vec::new());
     };
-    let has_peers = !pool.peers().is_empty();
+    let has_peers = has_other_instances(pool);
     let since = |view: &EndpointSnapshot| {
         let is_evacuation =
             pool.evacuations.borrow().kinds.get(&view.id()) == Some(&EvacuationKind::Evacuation);
         view.confirmed_evacuation(has_peers).filter(|_| is_evacuation)
     };
     unfit_to_empty(&occupancies(pool, &pool.report()), since, grace, now())
+}
+
+/// Whether another instance could confirm an evacuation. Old processes have no vote.
+fn has_other_instances(pool: &Pool) -> bool {
+    pool.peers().iter().any(|peer| !is_old_process(&peer.id))
 }
 
 fn log_end(key: &JobKey, connections: usize) {

@@ -98,7 +98,7 @@ pub struct InstanceSettings {
     /// none, or in systemd's `RUNTIME_DIRECTORY`.
     pub handover: Option<PathBuf>,
     /// `handover_drain`: time over which the old process closes its remaining connections, 0s to
-    /// 7d, default 15m; 0s = they end by themselves.
+    /// 7d, default 0s = they end by themselves.
     pub handover_drain: Duration,
 }
 

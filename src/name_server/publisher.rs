@@ -147,14 +147,16 @@ impl Publisher {
         report: &NameReport,
     ) -> Vec<SeenMember> {
         let pools = &self.sources.pools;
-        let mut seen = pools.jobs().view().as_deref().map(SeenMember::all_of).unwrap_or_default();
+        let view = pools.jobs().view();
+        let mut seen = view.as_deref().map(SeenMember::all_of).unwrap_or_default();
+        let kept = view.map_or(0, |view| view.connections_kept_for(&config.instance.name));
         seen.push(SeenMember {
             id: config.instance.name.as_str().into(),
             state,
             is_unresponsive: false,
             cluster_address: None,
             record: Some(SeenRecord {
-                connections: pools.load().connections(),
+                connections: pools.load().connections() + kept,
                 report: Some(report.clone()),
             }),
         });

@@ -90,12 +90,13 @@ impl ControlLoop {
             shutdown.signals.stops(2).await;
         };
         let is_watched = || !reload_socket.as_ref().is_some_and(ReloadSocket::is_replaced);
+        let cluster = replaced.cluster();
         let (api, lifecycle) = (&changes.admin.backend, &shutdown.lifecycle);
         tokio::select! {
             () = stop.cancelled() => {}
             () = changes.upgrader.serve_remaining(replaced, api, lifecycle, first_signal()) => {}
             () = at_once => {}
-            never = changes.reloader.files.run() => match never {},
+            never = changes.reloader.follow_instance(cluster, &mut changes.requests) => match never {},
             () = shutdown.feed_watchdog(is_watched) => {}
         }
     }

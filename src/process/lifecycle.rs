@@ -75,11 +75,12 @@ impl Lifecycle {
     }
 
     /// After a takeover and a signal: closes the remaining connections as in a drain.
-    pub(crate) async fn finish(&self) {
+    /// `others_serve`: whether clients can come back somewhere.
+    pub(crate) async fn finish(&self, others_serve: impl Fn() -> bool) {
         let settings = self.active_config.borrow().config.drain.clone();
         let deadline = Instant::now() + settings.timeout;
-        warn_of_haste(&self.stop(Instant::now() + settings.grace, deadline, true));
-        let _elapsed = timeout_at(deadline, self.empty(&settings, deadline, || true)).await;
+        warn_of_haste(&self.stop(Instant::now() + settings.grace, deadline, others_serve()));
+        let _elapsed = timeout_at(deadline, self.empty(&settings, deadline, others_serve)).await;
     }
 
     /// After a takeover: closes the remaining connections evenly over this time. Zero: waits until

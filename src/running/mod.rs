@@ -13,7 +13,7 @@
 //! - `orders` applies and stores operators' orders, `bans` applies bans. `phase` says whether the
 //!   instance still serves.
 //! - `old_processes` counts the clients that an upgrade has left behind, if necessary in the
-//!   kernel's `socket_table`.
+//!   kernel's `socket_table`. `predecessors` knows the processes that serve them.
 
 pub(crate) mod active_config;
 pub(crate) mod bans;
@@ -36,6 +36,7 @@ pub(crate) mod own_sockets;
 pub(crate) mod phase;
 pub(crate) mod pool_set;
 pub(crate) mod pools;
+pub(crate) mod predecessors;
 mod socket_table;
 #[cfg(test)]
 pub(crate) mod test_setup;

@@ -8,6 +8,7 @@
 use super::listeners::ActiveListeners;
 use super::phase::PhaseReceiver;
 use super::pool_set::PoolSet;
+use super::predecessors::Predecessors;
 use super::socket_table;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -40,6 +41,8 @@ pub(crate) struct OldProcesses {
 struct SocketCount {
     all: u64,
     own: u64,
+    /// The connections of this process that ended during the read, and may be in `all`.
+    closed: u64,
 }
 
 impl SocketCount {
@@ -48,6 +51,11 @@ impl SocketCount {
     /// twice.
     fn of_others(self, own: u64) -> u64 {
         self.all.saturating_sub(self.own.max(own))
+    }
+
+    /// Whether another process must have some of the connections.
+    const fn proves_others(self) -> bool {
+        self.all > self.own + self.closed
     }
 }
 
@@ -69,16 +77,23 @@ impl OldProcesses {
     }
 
     /// Reads the kernel's table for as long as an old process runs that is no member, and this
-    /// process serves.
-    pub(crate) async fn watch(self, returns: Arc<Returns>, phase: PhaseReceiver) {
+    /// process serves. The first read also finds old processes that have outlived a restart.
+    pub(crate) async fn watch(
+        self,
+        predecessors: Predecessors,
+        returns: Arc<Returns>,
+        phase: PhaseReceiver,
+    ) {
         if self.pools.jobs().view().is_some() {
             // The first record of the old process is on its way, and makes the read needless.
             sleep(READ_INTERVAL).await;
         }
-        // The link leads only to the last old process. Older ones outlive it if it gets a signal.
-        let has_others = || self.last_read.lock().of_others(self.own_connections()) > 0;
-        while (returns.has_predecessor() || has_others()) && phase.borrow().is_ready() {
+        while phase.borrow().is_ready() {
             let began = Instant::now();
+            if !returns.has_predecessor() {
+                predecessors.record_unlinked();
+            }
+            let has_known = !predecessors.running(self.pools.jobs().view().as_deref()).is_empty();
             let read = match self.published() {
                 Some(_) => Ok(SocketCount::default()),
                 None => self.read_table().await,
@@ -87,6 +102,11 @@ impl OldProcesses {
                 Ok(count) => *self.last_read.lock() = count,
                 // The process may be out of descriptors for a moment, so the last count stays.
                 Err(error) => tracing::debug!(%error, "cannot count the old process's clients"),
+            }
+            let has_others = self.last_read.lock().proves_others();
+            predecessors.set_other_clients(has_others && !has_known);
+            if !has_known && !has_others {
+                break;
             }
             sleep(READ_INTERVAL.max(began.elapsed() * PAUSE_PER_READ_TIME)).await;
         }
@@ -100,9 +120,15 @@ impl OldProcesses {
 
     async fn read_table(&self) -> io::Result<SocketCount> {
         let addrs: Vec<_> = self.listeners.load().iter().map(|listener| listener.addr).collect();
+        let closes_before = self.own_closes();
         let reading = tokio::task::spawn_blocking(move || socket_table::count_accepted(&addrs));
         let all = reading.await.map_err(io::Error::other)??;
-        Ok(SocketCount { all, own: self.own_connections() })
+        let own = self.own_connections();
+        Ok(SocketCount { all, own, closed: self.own_closes().saturating_sub(closes_before) })
+    }
+
+    fn own_closes(&self) -> u64 {
+        self.counts.totals().iter().flat_map(|total| total.closed.0).sum()
     }
 
     /// The connections of this process, without those of removed listeners, which the read of the
@@ -134,9 +160,15 @@ mod tests {
 
     #[test]
     fn a_client_that_has_moved_since_the_read_counts_once() {
-        let read = SocketCount { all: 100, own: 30 };
+        let read = SocketCount { all: 100, own: 30, closed: 0 };
         for (own, expected) in [(30, 70), (45, 55), (120, 0), (10, 70)] {
             assert_eq!(read.of_others(own), expected, "{own}");
         }
+    }
+
+    #[test]
+    fn clients_that_have_left_during_the_read_prove_no_other_process() {
+        let proves_others = |closed| SocketCount { all: 100, own: 98, closed }.proves_others();
+        assert_eq!([1, 2].map(proves_others), [true, false]);
     }
 }

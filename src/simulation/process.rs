@@ -20,6 +20,7 @@ use crate::running::own_sockets::OwnSockets;
 use crate::running::phase::InstancePhase;
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::PoolDependencies;
+use crate::running::predecessors::Predecessors;
 use arc_swap::ArcSwap;
 use futures_util::FutureExt as _;
 use hyper::{Method, StatusCode};
@@ -231,6 +232,7 @@ impl Starting {
             metrics: Metrics::new("", "", &config.instance.name),
             config,
             history: Arc::default(),
+            predecessors: Predecessors::default(),
             phase: watch::Sender::new(InstancePhase::Ready),
             pools: PoolSet::default(),
             pool_deps,

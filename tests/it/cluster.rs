@@ -127,6 +127,10 @@ protocol = "mqtt"
         self.running[index].as_ref().unwrap().signal(signal);
     }
 
+    pub(crate) fn pid(&self, index: usize) -> u32 {
+        self.running[index].as_ref().unwrap().id()
+    }
+
     pub(crate) fn kill(&mut self, index: usize) {
         drop(self.running[index].take().unwrap());
     }

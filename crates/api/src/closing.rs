@@ -115,6 +115,19 @@ pub struct PortShortageView {
     pub free: u64,
 }
 
+/// The old process of an upgrade, which still serves clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct OldProcessView {
+    /// The instance that has replaced the process.
+    pub instance: String,
+    /// The process id; none if it is unknown, as for a process in another container.
+    pub pid: Option<u32>,
+    /// The name of the process as a member; none if it is no member.
+    pub member: Option<String>,
+}
+
 /// What is under way.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -128,6 +141,10 @@ pub struct ClosingView {
     /// The brokers that are only emptied with `force`, for lack of local ports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub port_shortages: Vec<PortShortageView>,
+    /// The old processes that still run. An order misses those that are not among the `members`
+    /// that have answered.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub old_processes: Vec<OldProcessView>,
     /// Jobs were left out, because the response to another member is limited.
     pub is_cut: bool,
     /// With `?tier`: all members, this one first.

@@ -1,6 +1,6 @@
 //! The JSON of the admin API as plain structs, independent of where the values come from.
 
-use super::closing::JobView;
+use super::closing::{JobView, OldProcessView};
 use super::lenient::Lenient;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -53,7 +53,7 @@ pub struct StatusView {
     pub connections_limit: usize,
     /// Client connections that are joined to an endpoint.
     pub joined: u64,
-    /// Live members of the tier, this instance included; 1 without a cluster.
+    /// Live instances of the tier, this one included; 1 without a cluster.
     pub members: u32,
     /// Fingerprint of the pools' configuration; equal on instances with the same one.
     pub config_fingerprint: String,
@@ -66,9 +66,12 @@ pub struct StatusView {
     /// two.
     pub name_taken: bool,
     /// The old process of an upgrade still runs, and no command reaches it, because it is no
-    /// member of the tier.
+    /// member of the tier, or is lost.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub old_process_unreachable: bool,
+    /// The old processes of this instance that still run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub old_processes: Vec<OldProcessView>,
     /// The jobs of this instance that close connections.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub closing: Vec<JobView>,

@@ -237,8 +237,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// On an error the old keys stay.
-    pub(super) fn set_keys(&self, keys: &[Secret]) -> Result<(), ClusterError> {
+    /// Applies only the keys of new settings.
+    ///
+    /// # Errors
+    /// [`ClusterError::Keys`]: the former keys stay.
+    pub fn set_keys(&self, keys: &[Secret]) -> Result<(), ClusterError> {
         Ok(self.inner.transport.keyring.replace(keys)?)
     }
 

@@ -60,6 +60,13 @@ pub fn generate_key() -> Result<Secret, KeyError> {
     Ok(Secret::new(STANDARD.encode(bytes)))
 }
 
+/// The keys in the text of a keys file, unchecked, each with the number of its line.
+pub fn key_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let lines = tidegate_runtime::encoding::lines(text);
+    let keys = lines.map(|line| line.split('#').next().unwrap_or_default().trim());
+    (1..).zip(keys).filter(|(_, key)| !key.is_empty())
+}
+
 struct NamedKey {
     id: KeyId,
     cipher: Cipher,

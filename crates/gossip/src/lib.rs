@@ -43,7 +43,7 @@ pub use datagram::RejectReason;
 pub use error::ClusterError;
 pub use handle::{Cluster, OwnInfo, PoolSide, PublishedAddresses};
 pub use inquiry::{Inquiry, InquiryReply, REPLY_BYTES_MAX, UrgentInquiries};
-pub use keyring::{KEY_BYTES, KEYS_MAX, KeyError, generate_key};
+pub use keyring::{KEY_BYTES, KEYS_MAX, KeyError, generate_key, key_lines};
 pub use ping::{PingReply, ping_members};
 pub use seeds::{SeedError, SeedFuture, SeedResolver};
 pub use settings::{Seed, Settings, family_mismatch};

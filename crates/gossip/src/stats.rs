@@ -81,12 +81,14 @@ fn members(
     let count = |state| {
         let forgotten = attendance.forgotten(view).map(|_| MemberState::Lost);
         let wanted = view.members.iter().filter(|one| !attendance.dismissed.contains(&one.id));
-        let states = wanted.map(|member| member.state).chain(forgotten);
+        // Alerts compare this with the number of targets, and an old process would hide a loss.
+        let instances = wanted.filter(|member| !member.is_old_process());
+        let states = instances.map(|member| member.state).chain(forgotten);
         states.filter(|other| *other == state).count() as u64
     };
     families.gauge(
         "tidegate_cluster_members",
-        "Other members of the tier, by state",
+        "Other instances of the tier, by state",
         MemberState::ALL.map(|state| ([("state", state.label())], count(state))),
     )?;
     let now = tokio::time::Instant::now().into_std();

@@ -146,6 +146,9 @@ impl InstanceBackend {
         }
         for (address, obstacle) in &*view.incompatible {
             let former = instances().find(|member| member.addr == *address);
+            if former.is_none() && view.members.iter().any(|old| old.addr == *address) {
+                continue;
+            }
             let name = former.map_or_else(|| address.to_string(), name);
             match obstacle {
                 Incompatibility::Key => condition.other_keys.push(name),

@@ -17,6 +17,7 @@ use crate::running::listeners::{ActiveListener, ActiveListeners};
 use crate::running::phase::{InstancePhase, PhaseReceiver};
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::RunningPool;
+use crate::running::predecessors::Predecessors;
 use crate::running::tier::Tier;
 use crate::running::watched_files::FileWatchHandle;
 use crate::running::{bans, member_queries, orders};
@@ -28,7 +29,7 @@ use std::time::Duration;
 use tidegate_api::bans::{BanChange, BanError, BanOrder, BanView};
 use tidegate_api::client_query::{ClientQuery, ClientSelector};
 use tidegate_api::clients::ClientsView;
-use tidegate_api::closing::{ClosingMemberView, ClosingView};
+use tidegate_api::closing::{ClosingMemberView, ClosingView, OldProcessView};
 use tidegate_api::history::{HistoryQuery, HistoryView};
 use tidegate_api::listeners::ListenerView;
 use tidegate_api::member_reply::BanCountReply;
@@ -50,8 +51,8 @@ use tidegate_tier::closing::level_plan::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::access_control::{AccessDifferences, AccessDigest};
 use tidegate_tier::members::view::{ClusterView, Member, MemberState};
+use tidegate_tier::orders::EndpointOrder;
 use tidegate_tier::orders::resolve::{HostDecision, OrderRequest};
-use tidegate_tier::orders::{EndpointOrder, EndpointOverride};
 use tidegate_tier::problems::facts::MemberFacts;
 use tidegate_tier::sort::SharedSort as _;
 use tidegate_wire::network::Network;
@@ -81,6 +82,7 @@ pub(crate) struct InstanceBackend {
     pub(crate) closer: Arc<Closer>,
     pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) history: Arc<MetricHistory>,
+    pub(crate) predecessors: Predecessors,
     /// The facts that were collected last.
     pub(crate) facts: Mutex<Option<(Instant, MemberFacts)>>,
     pub(crate) access_differences: Mutex<AccessDifferences>,
@@ -89,10 +91,17 @@ pub(crate) struct InstanceBackend {
 impl InstanceBackend {
     /// The endpoints that are drained in any pool.
     fn drained(&self) -> BTreeSet<EndpointId> {
-        let orders = self.tier.orders.now();
-        let drains =
-            orders.of_endpoints.iter().filter(|order| order.action == EndpointOverride::Drain);
-        drains.map(|drain| drain.endpoint).collect()
+        self.tier.orders.now().drained_in_any_pool()
+    }
+
+    fn old_processes(&self) -> Vec<OldProcessView> {
+        let all = self.predecessors.all(self.view().as_deref()).into_iter();
+        let views = all.map(|old| OldProcessView {
+            instance: self.name.clone(),
+            pid: old.pid,
+            member: old.member.as_deref().map(str::to_owned),
+        });
+        views.collect()
     }
 
     fn view(&self) -> Option<Arc<ClusterView>> {
@@ -105,7 +114,7 @@ impl InstanceBackend {
             return "off".to_owned();
         };
         let membership = view.alone_since.map_or_else(
-            || format!("joined: {} members", view.counting().count() + 1),
+            || format!("joined: {} members", view.instances()),
             |since| {
                 let alone = Instant::now().into_std().saturating_duration_since(since);
                 // This is readable without a token, so it names no addresses. They are in the log.
@@ -159,15 +168,14 @@ impl AdminBackend for InstanceBackend {
             connections: totals.iter().map(|listener| listener.open).sum(),
             connections_limit: self.connection_limit.max(),
             joined: totals.iter().map(|listener| listener.joined).sum(),
-            members: u32::try_from(self.view().map_or(0, |view| view.counting().count()))
-                .unwrap_or(u32::MAX)
-                .saturating_add(1),
+            members: self.view().map_or(1, |view| view.instances()),
             config_fingerprint: self.active_config.borrow().fingerprint.clone(),
             config_file_differs: self.file_differs.get(),
             short_of_memory: self.connection_limit.is_memory_short(),
             name_taken: self.view().is_some_and(|view| view.duplicate.is_some()),
-            old_process_unreachable: self.closer.goodbyes.returns.has_predecessor()
-                && self.view().and_then(|view| view.connections_of_old_processes()).is_none(),
+            old_process_unreachable: (self.predecessors.all(self.view().as_deref()).iter())
+                .any(|old| !old.is_received),
+            old_processes: self.old_processes(),
             closing: self.closer.jobs(&self.name),
             // The route knows the token of the request.
             may_write: false,
@@ -359,7 +367,8 @@ impl AdminBackend for InstanceBackend {
         let sessions = self.closer.sessions(&self.name, &self.drained());
         let jobs = self.closer.jobs(&self.name);
         let port_shortages = ports::shortages(&self.name, &self.pools.load(), &jobs);
-        ClosingView { jobs, sessions, port_shortages, ..ClosingView::default() }
+        let old_processes = self.old_processes();
+        ClosingView { jobs, sessions, port_shortages, old_processes, ..ClosingView::default() }
     }
 
     fn closing_members(&self) -> Vec<ClosingMemberView> {

@@ -20,7 +20,7 @@ use tidegate_tier::members::access_control::AccessDigest;
 use tidegate_tier::members::peer::ReportedHealth;
 use tidegate_tier::members::roster::Attendance;
 use tidegate_tier::members::vacancies::Vacancy;
-use tidegate_tier::members::view::{ClusterView, Member, MemberState};
+use tidegate_tier::members::view::{ClusterView, Member, MemberState, is_old_process};
 use tidegate_tier::orders::Ban;
 use tidegate_tier::orders::book::OrdersView;
 use tokio::time::Instant;
@@ -262,13 +262,16 @@ pub(super) fn vacancy_view(vacancy: &Vacancy, now: std::time::Instant) -> Member
 }
 
 /// Fingerprints include the defaults, so another build may have others for the same file. Those
-/// that differ prove nothing, and are unknown. Only access control compares between builds.
+/// that differ prove nothing, and are unknown. Only access control compares between builds. An old
+/// process accepts no clients, so none of its differences matter.
 pub(super) fn compared_with(
     own: &MemberView,
     mut other: MemberView,
     has_other_access_control: bool,
 ) -> MemberView {
-    if other.version != own.version || other.commit != own.commit {
+    let is_old = is_old_process(&other.id);
+    let has_other_access_control = has_other_access_control && !is_old;
+    if is_old || other.version != own.version || other.commit != own.commit {
         if other.config_fingerprint != own.config_fingerprint {
             other.config_fingerprint.clear();
         }

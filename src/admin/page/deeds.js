@@ -115,6 +115,8 @@ const outcome = answer =>
   [
     answer.connections !== undefined && are(answer.connections) + " being closed.",
     ...(answer.warnings || []),
+    answer.connections !== undefined && latest?.status.old_process_unreachable &&
+    "This has not reached an old process of this instance: see tidegate status.",
     answer.within && answer.within + " is still banned.",
     answer.not_stored && "It holds, but may be lost at a restart: " + answer.not_stored + ".",
     ...silentOnes(answer.members || []).map(name => name + " did not answer."),

@@ -17,6 +17,8 @@ const MEMBER_STATES = {
   missing: ["bad", "a seed that does not answer"],
 };
 const UNREPLACED = ["bad", "not replaced, and no longer in DNS or among the seeds"];
+const OLD_PROCESS = ["soft", "an old process, with clients from before an upgrade"];
+const isOld = member => /\.old-[0-9a-f]{4}$/.test(member.id);
 const stateOf = member => member.deaf ? "deaf" : member.unreplaced ? "missing" : member.removed ? "removed" : member.state;
 const missingRow = seed => ({ id: seed.id || seed.address, address: seed.address, state: "missing", uncounted: true });
 const isInstance = member => ["alive", "indirect"].includes(member.state);
@@ -32,8 +34,8 @@ const hostNow = member => {
 const showInstances = () => {
   const rows = [...members, ...missing.map(missingRow)];
   const here = members.find(member => member.self) || {}, plots = plotsOf(HOST_PLOTS, members.map(member => hours.hostOf(member.id)));
-  const good = rows.filter(member => stateOf(member) === "alive").length,
-    present = rows.filter(member => !["gone", "leaving", "removed"].includes(stateOf(member))).length;
+  const good = rows.filter(member => !isOld(member) && stateOf(member) === "alive").length,
+    present = rows.filter(member => !isOld(member) && !["gone", "leaving", "removed"].includes(stateOf(member))).length;
   const compared = (name, own, value) => value && value !== own && make("div", "warn", "other " + name + " than " + selfName);
   tell("instances", good + " of " + present + " serve", good < present);
   fill(
@@ -42,7 +44,7 @@ const showInstances = () => {
       "Instances",
       [["instance"], ["state", "verdict"], ...headings(HOST_PLOTS), ["version"]],
       rows.map(member => {
-        const [tone, words] = member.unreplaced ? UNREPLACED : MEMBER_STATES[stateOf(member)] || ["warn"];
+        const [tone, words] = isOld(member) ? OLD_PROCESS : member.unreplaced ? UNREPLACED : MEMBER_STATES[stateOf(member)] || ["warn"];
         return [
           member.id,
           make("div", "", make("strong", "", foreign(member.id)), member.self ? line("you are here") : line(code(member.address))),
@@ -52,7 +54,7 @@ const showInstances = () => {
             "div",
             "",
             member.version || "–",
-            compared("version", here.version, member.version),
+            !isOld(member) && compared("version", here.version, member.version),
             compared("configuration", here.config_fingerprint, member.config_fingerprint),
             compared("listeners", here.listeners_fingerprint, member.listeners_fingerprint),
           ),

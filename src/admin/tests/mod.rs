@@ -98,6 +98,7 @@ impl AdminBackend for FakeBackend {
             short_of_memory: false,
             name_taken: false,
             old_process_unreachable: false,
+            old_processes: Vec::new(),
             closing: self.closing().jobs,
         }
     }

@@ -170,6 +170,11 @@ pub(crate) fn status_table(status: &StatusView, problems: &[ProblemView]) -> Str
         let (pool, since) = (plain(&outage.pool), span(outage.for_s));
         rows.push(("outage", format!("pool {pool} has had no healthy broker for {since}")));
     }
+    for old in &status.old_processes {
+        let member = old.member.as_ref().map(|name| format!(" ({})", plain(name)));
+        let pid = old.pid.map_or_else(|| "with an unknown id".to_owned(), |pid| pid.to_string());
+        rows.push(("old process", pid + &member.unwrap_or_default()));
+    }
     rows.extend(status.closing.iter().map(|job| ("closing", job_line(job))));
     labelled(&rows) + &problems.iter().map(problem_lines).collect::<String>()
 }

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
-use tidegate_gossip::{Seed, Settings, family_mismatch};
+use tidegate_gossip::{Seed, Settings, family_mismatch, key_lines};
 use tidegate_runtime::secret::Secret;
 
 /// Default of `id`.
@@ -123,12 +123,7 @@ fn keys(value: &ConfigValue<'_>) -> Option<(PathBuf, Vec<Secret>)> {
     let (path, text) = parse::secret_text(value)?;
     let mut keys = Vec::new();
     let mut all_good = true;
-    for (index, line) in tidegate_runtime::encoding::lines(&text).enumerate() {
-        let line_number = index + 1;
-        let key = line.split('#').next().unwrap_or_default().trim();
-        if key.is_empty() {
-            continue;
-        }
+    for (line_number, key) in key_lines(&text) {
         let wrong = match STANDARD.decode(key) {
             Ok(bytes) if bytes.len() == KEY_BYTES => {
                 keys.push(Secret::new(key.to_owned()));

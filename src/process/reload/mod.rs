@@ -7,9 +7,11 @@
 //! settings without `..`, so a new key does not compile until it is applied there or named as one
 //! of the other kinds. A key that needs a restart is also listed in `transaction::FIXED`.
 //!
-//! The owners are mostly `process::listener_set` and `running::pools`.
+//! The owners are mostly `process::listener_set` and `running::pools`. [`old_process`] has the
+//! reloads after an upgrade.
 
 mod error;
+mod old_process;
 mod transaction;
 
 pub(crate) use transaction::needs_restart;
@@ -22,6 +24,7 @@ use crate::name_server::NameServer;
 use crate::running::active_config::{ActiveConfig, ConfigDrift, refused};
 use crate::running::cluster_link;
 use crate::running::limits::ResourceLimits;
+use crate::running::member_queries::reload_old_processes;
 use crate::running::phase::PhaseReceiver;
 use crate::running::pool_set::{PoolSet, Pools};
 use crate::running::pools::{PoolDependencies, RunningPool};
@@ -231,6 +234,7 @@ impl Reloader {
         self.files.reset();
         self.active_config.send_replace(active_config);
         if let Some(cluster) = cluster {
+            self.pool_deps.tasks.spawn(reload_old_processes(&cluster));
             // Changes of the pools are sent with the next push.
             let notification = async move { cluster.notify_change().await };
             self.pool_deps.tasks.spawn(notification);

@@ -29,7 +29,9 @@ impl OldMember {
         tasks: Tasks,
     ) -> Result<Self, ClusterError> {
         let seed = Seed::Host { host: new_process.ip().to_string(), port: new_process.port() };
-        settings.seeds.insert(0, seed);
+        // The configured seeds may be gone long before this process, and its instance knows the
+        // current members.
+        settings.seeds = vec![seed];
         settings.bind.set_port(0);
         settings.advertise = None;
         // There may be several old processes.

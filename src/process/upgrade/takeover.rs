@@ -16,6 +16,7 @@ use tidegate_runtime::log::recorder;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::failure_kind::FailureKind;
+use tidegate_tier::members::predecessors::Predecessor;
 use tidegate_tier::orders::Order;
 
 /// How long a new process waits for its first probes before it takes over.
@@ -30,6 +31,7 @@ const KEYS_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct InheritedTier {
     pub(crate) orders: Vec<Order>,
     pub(crate) members: Vec<SocketAddr>,
+    pub(crate) predecessors: Vec<Predecessor>,
 }
 
 /// Makes the old process stop accepting when this one is ready, and applies its state.
@@ -61,6 +63,7 @@ pub(crate) async fn take_over(
     } else {
         returns.unlink_predecessor();
     }
+    let predecessors = inherited_state.predecessors_with(old_process.pid());
     metrics.inherit(&inherited_state.counters);
     recorder::resume(inherited_state.events);
     history.resume(&inherited_state.history);
@@ -75,7 +78,7 @@ pub(crate) async fn take_over(
         }
     }
     let (orders, members) = (inherited_state.orders, inherited_state.members);
-    Ok((Some(old_process), InheritedTier { orders, members }))
+    Ok((Some(old_process), InheritedTier { orders, members, predecessors }))
 }
 
 fn pools_without_a_broker(pools: &PoolSet) -> Vec<String> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tidegate_brokers::pool::Pool;
 use tidegate_tier::health::peer_reports::PeerReports;
 use tidegate_tier::health::probe_sharing::ProberSet;
+use tidegate_tier::members::view::is_old_process;
 use tidegate_tier::orders::named::DrainMover;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -37,7 +38,8 @@ pub(crate) async fn apply(
         let (has_named, may_move) = (ordered.has_named(pool.name()), Instant::now() >= moves_from);
         let events = {
             let aliases = aliases.borrow_and_update();
-            if may_move {
+            // An old process may know the brokers' names from a former configuration.
+            if may_move && !is_old_process(&now.own_id) {
                 let entries = mover.moves(&ordered, &known, &aliases, tier.orders.wall_ms());
                 if !entries.is_empty()
                     && let Err(error) = tier.orders.write(&entries)

@@ -419,7 +419,11 @@ impl Pool {
         self.wake_all_waiting();
         self.intake.apply_reports(&view.demands(pool, |facts| facts.demand));
         self.handshakes.apply_reports(&view.demands(pool, |facts| facts.handshakes));
-        self.source_limiter.apply_reports(view.members(), &view.source_usages(pool));
+        self.source_limiter.apply_reports(
+            view.members(),
+            view.instances(),
+            &view.source_usages(pool),
+        );
         self.picker.lock().needs_prompt_news()
     }
 

@@ -27,6 +27,8 @@ pub struct SourceLimiter {
     open: OpenConnections,
     is_used: AtomicBool,
     members: AtomicU32,
+    /// The members that accept clients, and so share a burst.
+    instances: AtomicU32,
     /// Whether there was usage to send, or any received, at the last check.
     is_sending: AtomicBool,
     is_receiving: AtomicBool,
@@ -45,6 +47,7 @@ impl Default for SourceLimiter {
             open: OpenConnections::default(),
             is_used: AtomicBool::new(false),
             members: AtomicU32::new(1),
+            instances: AtomicU32::new(1),
             is_sending: AtomicBool::new(false),
             is_receiving: AtomicBool::new(false),
             work: Notify::new(),
@@ -89,7 +92,7 @@ impl SourceLimiter {
         let members = self.members.load(Relaxed);
         SourceRateLimit {
             per_second,
-            burst: SourceRateLimit::burst_of(per_second, members),
+            burst: SourceRateLimit::burst_of(per_second, self.instances.load(Relaxed)),
             members,
         }
     }
@@ -166,8 +169,9 @@ impl SourceLimiter {
         }
     }
 
-    /// Applies the last reports of the other members. `members` includes this one.
-    pub(super) fn apply_reports(&self, members: u32, reports: &[&SourceUsage]) {
+    /// Applies the last reports of the other members. `members` and `instances` include this one.
+    pub(super) fn apply_reports(&self, members: u32, instances: u32, reports: &[&SourceUsage]) {
+        self.instances.store(instances.max(1), Relaxed);
         self.members.store(members.max(1), Relaxed);
         let has_clients = reports.iter().any(|report| report.has_clients);
         self.clients_elsewhere.store(has_clients, Relaxed);
@@ -206,5 +210,17 @@ impl SourceLimiter {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn old_processes_take_no_part_of_the_burst_of_a_source() {
+        let limiter = SourceLimiter::default();
+        limiter.apply_reports(6, 1, &[]);
+        assert_eq!((0..100).filter(|_| limiter.arrive(1, 60.0)).count(), 60);
     }
 }

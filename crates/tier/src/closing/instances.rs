@@ -39,6 +39,8 @@ pub struct InstanceLoads {
     pub own: u64,
     /// The connections that this member holds for wills. Their clients are away.
     pub held: u64,
+    /// The part of `own` that old processes of this member serve. A run does not close those.
+    pub kept: u64,
     /// The connections of each other member, including its held ones.
     pub others: Vec<u64>,
 }
@@ -115,8 +117,11 @@ pub enum InstanceObstacle {
     #[error("they are being levelled")]
     UnderWay,
     /// The mean is about to change, or has.
-    #[error("an instance is starting, stopping or not ready, or is the old process of an upgrade")]
+    #[error("an instance is starting, stopping or not ready")]
     Members,
+    /// This member has closed all that it can.
+    #[error("the remaining clients of this instance are in old processes; SIGTERM ends those")]
+    OldProcesses,
     /// Closing more would not move them.
     #[error(
         "the clients come back to this instance: they do not look up the name again, or always choose its address"
@@ -262,6 +267,10 @@ impl InstanceLeveller {
         if excess == 0 {
             return Ok(JobPhase::AwaitingClients);
         }
+        let excess = excess.min(own.saturating_sub(loads.kept));
+        if excess == 0 {
+            return Err(InstanceObstacle::OldProcesses);
+        }
         if self.withdrawn_at.is_none_or(|at| now < at + self.cache_time) {
             return Ok(JobPhase::AwaitingResolvers);
         }
@@ -307,7 +316,7 @@ mod tests {
     use super::*;
 
     fn loads(own: u64, others: &[u64]) -> InstanceLoads {
-        InstanceLoads { own, held: 0, others: others.to_vec() }
+        InstanceLoads { own, held: 0, kept: 0, others: others.to_vec() }
     }
 
     #[test]
@@ -320,6 +329,29 @@ mod tests {
             (7, &[], 0),
         ] {
             assert_eq!(loads(own, others).excess_of(own), excess, "{own} {others:?}");
+        }
+    }
+
+    #[test]
+    fn the_clients_of_old_processes_count_for_their_instance_and_stay() {
+        let now = Instant::now();
+        let progress = JobProgress {
+            now,
+            left: 0,
+            closed: 0,
+            held_elsewhere: 0,
+            is_paused: false,
+            is_finished: false,
+        };
+        for (kept, batch, stop) in [
+            (10, Some(TRIAL_MIN), None),
+            (95, Some(5), None),
+            (100, None, Some(InstanceObstacle::OldProcesses)),
+        ] {
+            let loads = InstanceLoads { kept, ..loads(100, &[0]) };
+            let mut leveller = InstanceLeveller::new(&loads, Duration::ZERO, now);
+            leveller.review(&loads, &progress);
+            assert_eq!((leveller.take_batch(), leveller.stop()), (batch, stop), "{kept}");
         }
     }
 

@@ -54,7 +54,12 @@ impl PeerReports {
             self.verdicts.clone_from(&verdicts);
             events.push(PoolEvent::PeerVerdicts(verdicts));
         }
-        let drained = orders.drained(&self.pool);
+        // Operators cannot name a pool that has been renamed or removed, but its brokers.
+        let drained = if view.is_former_pool(&self.pool) {
+            orders.drained_in_any_pool()
+        } else {
+            orders.drained(&self.pool)
+        };
         let changed = drained.symmetric_difference(&self.drained);
         events.extend(changed.map(|id| PoolEvent::Drain(*id, drained.contains(id))));
         self.drained = drained;
@@ -68,7 +73,7 @@ impl PeerReports {
             self.overrides = overrides;
         }
         if let Some(probers) = &self.probers {
-            let lists = view.records(&self.pool).map(|(member, held)| {
+            let lists = view.records_of_instances(&self.pool).map(|(member, held)| {
                 let facts = &held.record.facts;
                 (member.id.to_string(), facts.discovered())
             });
@@ -256,5 +261,15 @@ mod tests {
         ] {
             assert_eq!(majority(&reported_health), expected, "{reported_health:?}");
         }
+    }
+
+    #[test]
+    fn no_endpoint_is_left_to_the_probes_of_an_old_process() {
+        let old = ("a.old-0001", MemberState::Leaving, facts(50, 1, &[]));
+        let probers = ProberSet::new("me".into(), [], 1);
+        let mut reports = PeerReports::new("emqx".into(), Some(probers));
+        let view = fixtures::tier(vec![old], fixtures::start());
+        reports.update(&view, &OrdersView::default(), &PoolSnapshot::default());
+        assert!((1..=50).all(|last| reports.probers().unwrap().probes(endpoint(last))));
     }
 }

@@ -286,8 +286,7 @@ impl SeedRoster {
     }
 }
 
-/// The members without the old processes of upgrades, which end by themselves and are never
-/// expected.
+/// The members without the old processes of upgrades, which are never expected.
 fn instances(view: &ClusterView) -> impl Iterator<Item = &Member> + Clone {
     view.members.iter().filter(|member| !member.is_old_process())
 }

@@ -59,19 +59,20 @@ pub struct SeenRecord {
 }
 
 impl SeenMember {
-    /// The members of a view, without the old processes of upgrades.
+    /// The instances of a view. The clients of an old process count for its instance.
     pub fn all_of(view: &ClusterView) -> Vec<Self> {
-        view.members.iter().filter(|member| !member.is_old_process()).map(Self::of).collect()
+        let instances = view.members.iter().filter(|member| !member.is_old_process());
+        instances.map(|member| Self::of(member, view.connections_kept_for(&member.id))).collect()
     }
 
-    fn of(member: &Member) -> Self {
+    fn of(member: &Member, kept: u64) -> Self {
         Self {
             id: Arc::clone(&member.id),
             state: member.state,
             is_unresponsive: member.is_unresponsive,
             cluster_address: Some(member.addr.ip()),
             record: (!member.pools.is_empty()).then(|| SeenRecord {
-                connections: member.connections(),
+                connections: member.connections().saturating_add(kept),
                 report: member.name_report(),
             }),
         }

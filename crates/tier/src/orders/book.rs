@@ -56,6 +56,12 @@ impl OrdersView {
         drains.map(|drain| drain.endpoint).collect()
     }
 
+    /// The endpoints that are drained in at least one pool.
+    pub fn drained_in_any_pool(&self) -> BTreeSet<EndpointId> {
+        let drains = self.of_endpoints.iter().filter(|one| one.action == EndpointOverride::Drain);
+        drains.map(|drain| drain.endpoint).collect()
+    }
+
     /// Weights and limits of the endpoints of a pool.
     pub fn overrides(&self, pool: &str) -> BTreeMap<EndpointId, Override> {
         let mut overrides: BTreeMap<EndpointId, Override> = BTreeMap::new();

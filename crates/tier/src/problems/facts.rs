@@ -179,7 +179,7 @@ pub struct InstanceCondition {
     pub configured_s: u64,
 }
 
-/// How one member sees the others. Old processes are left out: they end by themselves.
+/// How one member sees the others. Old processes are left out: they accept no clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TierCondition {

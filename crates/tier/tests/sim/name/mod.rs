@@ -153,7 +153,7 @@ impl Site {
 
     fn loads(&self, index: usize) -> InstanceLoads {
         let mut others = self.counts();
-        InstanceLoads { own: others.remove(index), held: 0, others }
+        InstanceLoads { own: others.remove(index), held: 0, kept: 0, others }
     }
 
     fn level(&mut self, index: usize) {

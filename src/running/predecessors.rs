@@ -1,0 +1,94 @@
+//! Keeps track of the processes that this one has replaced, directly or through others, so that a
+//! command can name those that it does not reach.
+//!
+//! An old process takes no part in this, because it may be suspended or cut off. The kernel reports
+//! its end through a pidfd, which also rules out that its process id is mistaken for a later one.
+
+use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use tidegate_tier::members::predecessors::{Predecessor, RunningOldProcess, old_processes};
+use tidegate_tier::members::view::ClusterView;
+
+/// The old processes of this instance. Clones share the list.
+#[derive(Clone, Default)]
+pub(crate) struct Predecessors(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    /// The oldest first, each with its pidfd if it has a process id.
+    watched: Vec<(Predecessor, Option<OwnedFd>)>,
+    /// The link to the last one is open.
+    is_linked: bool,
+    has_other_clients: bool,
+}
+
+impl Predecessors {
+    /// Begins to watch these processes, the oldest first.
+    pub(crate) fn inherit(&self, predecessors: Vec<Predecessor>) {
+        let mut state = self.0.lock();
+        state.is_linked = true;
+        for predecessor in predecessors {
+            let pid = predecessor.pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
+            match pid.map(|pid| pidfd_open(pid, PidfdFlags::empty())) {
+                Some(Ok(pidfd)) => state.watched.push((predecessor, Some(pidfd))),
+                Some(Err(Errno::SRCH)) => {}
+                // Linux before 5.3 has no pidfd.
+                Some(Err(_)) | None => {
+                    state.watched.push((Predecessor { pid: None, ..predecessor }, None));
+                }
+            }
+        }
+    }
+
+    /// The process that this one has replaced has closed its link, so it has ended.
+    pub(super) fn record_unlinked(&self) {
+        self.0.lock().is_linked = false;
+    }
+
+    /// Records whether the kernel lists clients on the listeners that no known process has.
+    pub(super) fn set_other_clients(&self, has_other_clients: bool) {
+        self.0.lock().has_other_clients = has_other_clients;
+    }
+
+    /// The predecessors that have not ended, the oldest first. `view`: `None` without a cluster.
+    pub(crate) fn running(&self, view: Option<&ClusterView>) -> Vec<Predecessor> {
+        let mut state = self.0.lock();
+        let linked = state.watched.last().map(|(last, _)| *last).filter(|_| state.is_linked);
+        state.watched.retain(|(predecessor, pidfd)| match pidfd {
+            Some(pidfd) => !has_ended(pidfd),
+            None => linked == Some(*predecessor) || predecessor.is_listed(view),
+        });
+        state.watched.iter().map(|(predecessor, _)| *predecessor).collect()
+    }
+
+    /// All old processes that are known to run, also those from before a restart.
+    pub(crate) fn all(&self, view: Option<&ClusterView>) -> Vec<RunningOldProcess> {
+        let running = self.running(view);
+        old_processes(&running, view, self.0.lock().has_other_clients)
+    }
+}
+
+/// A pidfd is readable once its process has ended, even if no parent has waited for it yet.
+fn has_ended(pidfd: &OwnedFd) -> bool {
+    let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
+    poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&at_once)).is_ok_and(|ready| ready > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_in_another_container_runs_while_its_link_is_open() {
+        let predecessors = Predecessors::default();
+        let earlier = Predecessor { pid: None, port: Some(1) };
+        predecessors.inherit(vec![earlier, Predecessor::default()]);
+        assert_eq!(predecessors.running(None), [Predecessor::default()]);
+        predecessors.record_unlinked();
+        assert_eq!(predecessors.running(None), []);
+    }
+}
