@@ -58,7 +58,10 @@ fn name_of(OldProcessView { instance, pid, member }: &OldProcessView) -> String 
     match (pid, member) {
         (Some(pid), _) => format!("the old process {pid} of {}", plain(instance)),
         (None, Some(member)) => format!("the old process {}", plain(member)),
-        (None, None) => format!("an old process of {}", plain(instance)),
+        (None, None) => format!(
+            "an old process of {}, or another program with clients on its ports",
+            plain(instance)
+        ),
     }
 }
 
@@ -81,7 +84,12 @@ mod tests {
             (&listed, "gone", false, None),
             (&json!([{ "instance": "a", "member": NAME }]), "lost", false, Some(by_name)),
             (&json!([{ "instance": "a", "pid": 7 }]), "gone", false, Some(by_pid)),
-            (&json!([{ "instance": "a" }]), "gone", false, Some("an old process of a")),
+            (
+                &json!([{ "instance": "a" }]),
+                "gone",
+                false,
+                Some("an old process of a, or another program with clients on its ports"),
+            ),
             (&json!([]), "leaving", false, Some(by_name)),
             (&json!([]), "lost", false, None),
         ] {

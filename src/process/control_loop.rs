@@ -96,7 +96,7 @@ impl ControlLoop {
             () = stop.cancelled() => {}
             () = changes.upgrader.serve_remaining(replaced, api, lifecycle, first_signal()) => {}
             () = at_once => {}
-            never = changes.reloader.follow_instance(cluster, &mut changes.requests) => match never {},
+            never = changes.reloader.follow_instance(cluster, &lifecycle.goodbyes, &mut changes.requests) => match never {},
             () = shutdown.feed_watchdog(is_watched) => {}
         }
     }

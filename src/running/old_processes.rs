@@ -18,6 +18,7 @@ use tidegate_relay::goodbye::Returns;
 use tidegate_runtime::metrics::{
     Collector, DescriptorEncoder, Families, ListenerMetrics, LiveCollector, Metrics,
 };
+use tidegate_tier::members::view::MemberState;
 use tokio::time::{Instant, sleep};
 
 /// The shortest pause between two reads of the kernel's table.
@@ -41,8 +42,9 @@ pub(crate) struct OldProcesses {
 struct SocketCount {
     all: u64,
     own: u64,
-    /// The connections of this process that ended during the read, and may be in `all`.
-    closed: u64,
+    /// Further connections that may be in `all`: those of this process that ended during the read,
+    /// and those that old processes have published.
+    explained: u64,
 }
 
 impl SocketCount {
@@ -53,9 +55,9 @@ impl SocketCount {
         self.all.saturating_sub(self.own.max(own))
     }
 
-    /// Whether another process must have some of the connections.
+    /// Whether an unknown process must have some of the connections.
     const fn proves_others(self) -> bool {
-        self.all > self.own + self.closed
+        self.all > self.own + self.explained
     }
 }
 
@@ -76,7 +78,7 @@ impl OldProcesses {
         })
     }
 
-    /// Reads the kernel's table for as long as an old process runs that is no member, and this
+    /// Reads the kernel's table for as long as an old process may run that is not received, and this
     /// process serves. The first read also finds old processes that have outlived a restart.
     pub(crate) async fn watch(
         self,
@@ -93,10 +95,20 @@ impl OldProcesses {
             if !returns.has_predecessor() {
                 predecessors.record_unlinked();
             }
-            let has_known = !predecessors.running(self.pools.jobs().view().as_deref()).is_empty();
-            let read = match self.published() {
-                Some(_) => Ok(SocketCount::default()),
-                None => self.read_table().await,
+            let view = self.pools.jobs().view();
+            let has_known = !predecessors.running(view.as_deref()).is_empty();
+            let members = view.iter().flat_map(|view| view.old_processes_of(&view.own_id));
+            let states: Vec<_> = members
+                .map(|member| member.state)
+                .filter(|state| *state != MemberState::Gone)
+                .collect();
+            // A member that is lost may have been killed or cut off, and only the kernel can tell.
+            let is_unexplained =
+                states.contains(&MemberState::Lost) || self.last_read.lock().proves_others();
+            let read = if self.published().is_none() || is_unexplained {
+                self.read_table().await
+            } else {
+                Ok(SocketCount::default())
             };
             match read {
                 Ok(count) => *self.last_read.lock() = count,
@@ -104,8 +116,8 @@ impl OldProcesses {
                 Err(error) => tracing::debug!(%error, "cannot count the old process's clients"),
             }
             let has_others = self.last_read.lock().proves_others();
-            predecessors.set_other_clients(has_others && !has_known);
-            if !has_known && !has_others {
+            predecessors.set_other_clients(has_others);
+            if !has_known && !has_others && states.is_empty() {
                 break;
             }
             sleep(READ_INTERVAL.max(began.elapsed() * PAUSE_PER_READ_TIME)).await;
@@ -124,7 +136,8 @@ impl OldProcesses {
         let reading = tokio::task::spawn_blocking(move || socket_table::count_accepted(&addrs));
         let all = reading.await.map_err(io::Error::other)??;
         let own = self.own_connections();
-        Ok(SocketCount { all, own, closed: self.own_closes().saturating_sub(closes_before) })
+        let closed = self.own_closes().saturating_sub(closes_before);
+        Ok(SocketCount { all, own, explained: closed + self.published().unwrap_or(0) })
     }
 
     fn own_closes(&self) -> u64 {
@@ -160,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_client_that_has_moved_since_the_read_counts_once() {
-        let read = SocketCount { all: 100, own: 30, closed: 0 };
+        let read = SocketCount { all: 100, own: 30, explained: 0 };
         for (own, expected) in [(30, 70), (45, 55), (120, 0), (10, 70)] {
             assert_eq!(read.of_others(own), expected, "{own}");
         }
@@ -168,7 +181,8 @@ mod tests {
 
     #[test]
     fn clients_that_have_left_during_the_read_prove_no_other_process() {
-        let proves_others = |closed| SocketCount { all: 100, own: 98, closed }.proves_others();
+        let proves_others =
+            |explained| SocketCount { all: 100, own: 98, explained }.proves_others();
         assert_eq!([1, 2].map(proves_others), [true, false]);
     }
 }

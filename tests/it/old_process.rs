@@ -359,9 +359,6 @@ async fn empty_counts_only_the_sessions_of_an_old_process_whose_clients_stay_awa
         for mut client in clients {
             client.closed().await.unwrap();
         }
-        // A client without a will is closed at once. It is missed if it is back before the other
-        // process has received its key.
-        tokio::time::sleep(Duration::from_millis(500)).await;
         connect(&tier, &["returns", "also-returns"]).await
     };
     let (output, _back) = tokio::join!(tier.output(0, &words), reconnect);

@@ -17,6 +17,7 @@ use tidegate_api::orders::ReloadOrder;
 use tidegate_api::views::ReloadView;
 use tidegate_brokers::discovery::Resolver;
 use tidegate_gossip::Cluster;
+use tidegate_relay::goodbye::Goodbyes;
 use tokio::sync::mpsc;
 
 impl Reloader {
@@ -25,6 +26,7 @@ impl Reloader {
     pub(crate) async fn follow_instance(
         &mut self,
         cluster: Option<Cluster>,
+        goodbyes: &Goodbyes,
         requests: &mut mpsc::Receiver<ReloadRequest>,
     ) -> Infallible {
         loop {
@@ -36,7 +38,7 @@ impl Reloader {
                 Some(request) = requests.recv() => request,
             };
             let view = match order {
-                ReloadOrder::Take => self.follow_file().await.unwrap_or_else(|error| {
+                ReloadOrder::Take => self.follow_file(goodbyes).await.unwrap_or_else(|error| {
                     // A later release has keys that this one does not know.
                     let why = error.mistakes().into_iter().next();
                     tracing::info!(why, "this old process keeps its pools as they are");
@@ -49,7 +51,7 @@ impl Reloader {
         }
     }
 
-    async fn follow_file(&mut self) -> Result<ReloadView, ReloadError> {
+    async fn follow_file(&mut self, goodbyes: &Goodbyes) -> Result<ReloadView, ReloadError> {
         // A pipe cannot be read again.
         let Some(path) = self.path.clone().filter(|path| !tidegate_runtime::files::is_stream(path))
         else {
@@ -72,8 +74,9 @@ impl Reloader {
             current: before.current.iter().map(change).collect(),
             leaving: before.leaving.clone(),
         });
-        let Config { cluster, dns, drain, .. } = new;
-        let config = Config { cluster, dns, drain, ..running.config.clone() };
+        let Config { cluster, dns, drain, goodbye, .. } = new;
+        goodbyes.configure(goodbye.clone());
+        let config = Config { cluster, dns, drain, goodbye, ..running.config.clone() };
         self.active_config.send_replace(ActiveConfig::new(&config, running.digest));
         self.files.reset();
         tracing::info!("this old process has applied the pools of the file");

@@ -72,7 +72,8 @@ pub fn old_processes(
             all.push(describe(None, Some(member)));
         }
     }
-    if all.is_empty() && has_other_clients {
+    // The clients of a process that is not received are unknown, and may be those.
+    if has_other_clients && all.iter().all(|known| known.is_received) {
         all.push(RunningOldProcess::default());
     }
     all
@@ -118,7 +119,8 @@ mod tests {
     fn after_a_restart_members_and_the_kernel_show_the_old_processes() {
         let view = view(&[("me.old-0001", Leaving), ("me.old-0002", Lost)]);
         let member = found(None, Some("me.old-0001"), true);
-        assert_eq!(old_processes(&[], Some(&view), false), [member]);
+        assert_eq!(old_processes(&[], Some(&view), false), std::slice::from_ref(&member));
+        assert_eq!(old_processes(&[], Some(&view), true), [member, found(None, None, false)]);
         assert_eq!(old_processes(&[], None, true), [found(None, None, false)]);
         assert_eq!(old_processes(&[], None, false), []);
     }
