@@ -104,6 +104,13 @@ message() {
     local options=(-h localhost -p 8883 --cafile /etc/tidegate/server.crt -t t -q 1) text=hello-$RANDOM
     within timeout 10 mosquitto_pub "${options[@]}" -r -m "$text" && [ "$(within timeout 10 mosquitto_sub "${options[@]}" -C 1)" = "$text" ]
 }
+# only_root_is_served: an operator with sudo sees the clients, and another user only the metrics.
+only_root_is_served() {
+    within runuser -u operator -- sudo tidegate top --once >/dev/null || fail "sudo tidegate top"
+    within runuser -u nobody -- tidegate clients >"$state/log" 2>&1 && fail "another user is served"
+    grep -q 'with sudo' "$state/log" || fail "the refusal does not name sudo: $(cat "$state/log")"
+    within runuser -u nobody -- python3 -c 'import urllib.request as web; web.urlopen("http://127.0.0.1:9090/metrics")' || fail "no metrics for another user"
+}
 # apt_installs PACKAGE: installs it as an operator's script would, with nobody to answer a question.
 apt_installs() {
     within apt-get install --yes --allow-downgrades --reinstall "$1" >"$state/log" 2>&1 || { cat "$state/log" >&2 && fail "apt-get install $1"; }
@@ -208,6 +215,14 @@ wait_until "ready" within tidegate status
 within tidegate status
 message || fail "a message over TLS"
 wait_until "the name" resolves
+
+step "without a token, the API serves root and no other user, also with instance.sandbox"
+within sh -ec 'useradd --no-user-group operator && echo "operator ALL=(ALL) NOPASSWD: ALL" >/etc/sudoers.d/operator'
+only_root_is_served
+within sh -ec 'sed -i "1i instance.sandbox = true" /etc/tidegate/tidegate.toml && systemctl restart tidegate'
+only_root_is_served
+within sh -ec 'sed -i 1d /etc/tidegate/tidegate.toml && systemctl restart tidegate'
+wait_until "ready" within tidegate status
 
 step "hardening, as the kernel sees it"
 pid=$(main_pid)
@@ -443,6 +458,10 @@ container() {
     wait_until "the $1 container" sh -c "docker logs $pod-$1 2>&1 | grep -q ' started instance'"
 }
 container old
+docker exec "$pod-old" /tidegate top --once >/dev/null || fail "the image does not serve its own user"
+docker exec --user 0 "$pod-old" /tidegate top --once >/dev/null || fail "the image does not serve root"
+docker exec --user 65534 "$pod-old" /tidegate clients >/dev/null 2>&1 && fail "the image serves another user"
+wait_until "the health check as another user" docker exec --user 65534 "$pod-old" /tidegate status
 docker exec "$pod" "${visitors[@]}" 1884 --stay 20 >"$state/idle" &
 idle=$!
 wait_until "clients that stay" grep -q ready "$state/idle"

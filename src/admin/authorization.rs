@@ -1,5 +1,7 @@
-//! Authorization: bearer tokens, and protection against web pages in an operator's browser.
+//! Authorization: bearer tokens, the peer's user where there is none, and protection against web
+//! pages in an operator's browser.
 
+use super::peer_user::PeerUser;
 use crate::config::{AdminSettings, AdminToken};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, ORIGIN};
@@ -9,7 +11,7 @@ use hyper::{HeaderMap, Version};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use tidegate_runtime::secret::Secret;
 
-/// The permissions of a request, given the configured tokens and the one it contains.
+/// The permissions of a request, given the configured tokens, the one it contains, and its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rights {
     pub(super) reads: bool,
@@ -18,13 +20,14 @@ pub(super) struct Rights {
     pub(super) is_authenticated: bool,
 }
 
-/// Without a write token, a client that may read may also write.
-pub(super) fn rights(settings: &AdminSettings, headers: &HeaderMap) -> Rights {
+/// Without a read token, root and the instance's user may read. Without a write token, a client
+/// that may read may also write.
+pub(super) fn rights(settings: &AdminSettings, headers: &HeaderMap, user: PeerUser) -> Rights {
     let has_token =
         |token: &Option<AdminToken>| token.as_ref().map(|token| has_token(&token.secret, headers));
     let (read, write) = (has_token(&settings.token), has_token(&settings.write_token));
     let writer = write == Some(true);
-    let reads = read.unwrap_or(true) || writer;
+    let reads = read.unwrap_or(user == PeerUser::Operator) || writer;
     Rights { reads, writes: write.unwrap_or(reads), is_authenticated: writer || read == Some(true) }
 }
 
@@ -36,7 +39,7 @@ fn has_token(token: &Secret, headers: &HeaderMap) -> bool {
     let Some((scheme, given)) = value.as_bytes().split_at_checked("Bearer ".len()) else {
         return false;
     };
-    // An empty token is a configuration error and never matches.
+    // The token of a file that is gone is empty, and never matches.
     scheme.eq_ignore_ascii_case(b"Bearer ")
         && !token.expose().is_empty()
         // Its time depends only on the lengths, so that it does not reveal how much of a guess was right.
@@ -157,7 +160,7 @@ mod tests {
     }
 
     fn check(token: Option<&str>, header: Option<&str>, expected: bool) {
-        let rights = rights(&settings(token, None), &carrying(header));
+        let rights = rights(&settings(token, None), &carrying(header), PeerUser::Operator);
         let found = (rights.reads, rights.writes);
         assert_eq!(found, (expected, expected), "{header:?}");
     }
@@ -173,8 +176,25 @@ mod tests {
             (&alone, None, (true, false, false)),
             (&alone, Some("Bearer write"), (true, true, true)),
         ] {
-            let Rights { reads, writes, is_authenticated } = rights(settings, &carrying(token));
+            let Rights { reads, writes, is_authenticated } =
+                rights(settings, &carrying(token), PeerUser::Operator);
             assert_eq!((reads, writes, is_authenticated), expected, "{token:?}");
+        }
+    }
+
+    #[test]
+    fn other_users_and_unknown_ones_have_only_the_rights_of_their_token() {
+        for user in [PeerUser::Other, PeerUser::Unknown] {
+            for (settings, token, expected) in [
+                (settings(None, None), None, (false, false)),
+                (settings(None, None), Some("Bearer any"), (false, false)),
+                (settings(None, Some("write")), None, (false, false)),
+                (settings(None, Some("write")), Some("Bearer write"), (true, true)),
+                (settings(Some("read"), Some("write")), Some("Bearer read"), (true, false)),
+            ] {
+                let Rights { reads, writes, .. } = rights(&settings, &carrying(token), user);
+                assert_eq!((reads, writes), expected, "{user:?} {token:?}");
+            }
         }
     }
 

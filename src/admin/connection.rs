@@ -3,6 +3,7 @@
 use super::connection_table::ConnectionSlot;
 use super::deadline::{ConnectionDeadline, DeadlineStream};
 use super::handlers;
+use super::peer_user::PeerUser;
 use super::reply::ApiReply;
 use super::walker::AdminApi;
 use crate::config::AdminSettings;
@@ -31,6 +32,7 @@ pub(super) struct AdminConnection {
     pub(super) shared: Arc<AdminShared>,
     pub(super) cancel: CancellationToken,
     pub(super) peer: SocketAddr,
+    pub(super) user: PeerUser,
     pub(super) slot: Arc<ConnectionSlot>,
 }
 
@@ -100,7 +102,7 @@ impl AdminConnection {
         let AdminShared { api, settings, limits, .. } = &*self.shared;
         let settings = settings.load_full();
         let (parts, body) = request.into_parts();
-        let admitted = match handlers::admit(&*api.backend, &settings, &parts) {
+        let admitted = match handlers::admit(&*api.backend, &settings, &parts, self.user) {
             Ok(admitted) => admitted,
             Err(refusal) => return *refusal,
         };
@@ -129,11 +131,12 @@ impl AdminConnection {
     /// and a requester who leaves must not stop it halfway.
     async fn execute_order(&self, parts: Parts, settings: Arc<AdminSettings>) -> ApiReply {
         let place = Arc::clone(&self.shared.orders).acquire_owned().await;
-        let (api, peer) = (self.shared.api.clone(), self.peer);
+        let api = self.shared.api.clone();
+        let Self { peer, user, .. } = *self;
         let order = self.shared.tasks.spawn(async move {
             let _place = place;
             // The route borrows from the request, so the task parses it again.
-            match handlers::admit(&*api.backend, &settings, &parts) {
+            match handlers::admit(&*api.backend, &settings, &parts, user) {
                 Ok(admitted) => handlers::respond(&api, admitted, &parts, peer).await,
                 Err(refusal) => *refusal,
             }

@@ -6,6 +6,7 @@ use super::body::{EventStream, ReplyBody};
 use super::closing::closing_of_tier;
 use super::orders::{ban, order};
 use super::page::{PAGE, POLICY};
+use super::peer_user::PeerUser;
 use super::reconnects;
 use super::reloads::reload;
 use super::reply::{ApiReply, dense_json, failure, json, set, text};
@@ -46,17 +47,18 @@ pub(super) fn admit<'p>(
     backend: &dyn AdminBackend,
     settings: &AdminSettings,
     request: &'p Parts,
+    user: PeerUser,
 ) -> Result<AdmittedRequest<'p>, Box<ApiReply>> {
     let found = Route::parse(&request.method, request.uri.path());
     let access = found.as_ref().map(|(access, _)| *access);
     let is_open = access == Some(RouteAccess::Open);
     let writes = access.is_some_and(RouteAccess::writes);
-    let rights = authorization::rights(settings, &request.headers);
+    let rights = authorization::rights(settings, &request.headers, user);
+    // Metrics name no client, and Prometheus runs as another user.
+    let are_open_metrics = settings.token.is_none() && matches!(found, Some((_, Route::Metrics)));
     // This check comes first: without the token, a client does not even learn which paths exist.
-    if !is_open && !rights.reads {
-        let mut reply = failure(StatusCode::UNAUTHORIZED, "a bearer token is needed", &[]);
-        set(&mut reply, header::WWW_AUTHENTICATE, "Bearer");
-        return Err(reply.into());
+    if !is_open && !rights.reads && !are_open_metrics {
+        return Err(refuse_reader(settings, user).into());
     }
     if !is_open
         && !rights.is_authenticated
@@ -94,6 +96,26 @@ pub(super) fn admit<'p>(
     let may_write = rights.writes && rights.is_authenticated;
     let is_order = writes && !is_check_only;
     Ok(AdmittedRequest { route, is_authenticated: rights.is_authenticated, may_write, is_order })
+}
+
+/// The response to a request that may not even read.
+fn refuse_reader(settings: &AdminSettings, user: PeerUser) -> ApiReply {
+    if settings.token.is_some() || settings.write_token.is_some() {
+        let mut reply = failure(StatusCode::UNAUTHORIZED, "a bearer token is needed", &[]);
+        set(&mut reply, header::WWW_AUTHENTICATE, "Bearer");
+        return reply;
+    }
+    let remedy = match user {
+        PeerUser::Unknown => {
+            "it cannot find the user of this connection; let it use netlink (AF_NETLINK in RestrictAddressFamilies of its systemd unit)"
+        }
+        PeerUser::Operator | PeerUser::Other => "you are another user; run the command with sudo",
+    };
+    let error = format!(
+        "without a token, this instance serves only root and its own user, and {remedy}, or set admin.token_file and \
+         admin.write_token_file (docs/api.md#access)"
+    );
+    failure(StatusCode::FORBIDDEN, &error, &[])
 }
 
 /// Names the alternatives, because the request may be legitimate: tunnels and reverse proxies use

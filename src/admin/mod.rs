@@ -2,8 +2,8 @@
 //! while the data path is saturated.
 //!
 //! Reading order:
-//! - requests: `authorization`, `handlers`, `orders`, `reconnects`, `reloads`, `page`, and
-//!   `members` for those of other members. Their types are in [`tidegate_api`].
+//! - requests: `authorization` with `peer_user`, `handlers`, `orders`, `reconnects`, `reloads`,
+//!   `page`, and `members` for those of other members. Their types are in [`tidegate_api`].
 //! - their data: `backend` is the interface, `instance` implements it, `walker` runs what visits
 //!   all connections, `history` keeps the plots, `problem_log` writes problems to the log
 //! - the server: `server`, `connection`, `deadline`, and `eviction` with `connection_table` (which
@@ -26,6 +26,7 @@ pub(crate) mod instance;
 pub(crate) mod members;
 mod orders;
 mod page;
+mod peer_user;
 pub(crate) mod problem_log;
 mod reconnects;
 mod reloads;

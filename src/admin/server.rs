@@ -9,6 +9,7 @@
 
 use super::connection::{AdminConnection, AdminLimits, AdminShared};
 use super::connection_table::ConnectionTable;
+use super::peer_user::PeerUser;
 use super::walker::AdminApi;
 use crate::config::AdminSettings;
 use arc_swap::ArcSwap;
@@ -213,6 +214,7 @@ impl Server {
                 shared: Arc::clone(&self.shared),
                 cancel: self.cancel.clone(),
                 peer,
+                user: PeerUser::of(&stream),
                 slot: Arc::new(slot),
             };
             self.tasks.spawn(connection.serve(stream));

@@ -220,8 +220,11 @@ pub(super) fn status(args: &ViewArgs, global: &AdminArgs) -> anyhow::Result<()> 
     let client = admin.client()?;
     let mut obstacle = None;
     args.watch.show(|| match client.status() {
-        // Health checks have no token. Scripts that read the JSON rely on all of its keys.
-        Err(ClientError::Unauthorized(_)) if !admin.json => {
+        // Health checks have no token, and may run as another user. Scripts that read the JSON rely
+        // on all of its keys.
+        Err(ClientError::Unauthorized(_) | ClientError::Refused { status: 403, .. })
+            if !admin.json =>
+        {
             let response = client.readiness()?;
             obstacle = readiness_obstacle(&response.view()?);
             admin.text(&response, readiness_table)

@@ -120,8 +120,15 @@ pub struct AdminSettings {
 pub struct AdminToken {
     /// The token's file, which is read again when it changes.
     pub file: PathBuf,
-    /// The token.
+    /// The token. It is empty while its file is missing or empty.
     pub secret: Secret,
+}
+
+impl AdminToken {
+    /// Whether the token matches nothing, because its file is gone.
+    pub fn is_withdrawn(&self) -> bool {
+        self.secret.expose().is_empty()
+    }
 }
 
 impl Default for AdminSettings {

@@ -18,6 +18,8 @@ const REQUESTS_MAX: usize = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FileFault {
     UnusableToken,
+    /// The file of a token is missing or empty.
+    WithdrawnToken,
     UnusableBrokerTls,
     /// A `deny_file` has become empty. A failed download looks the same, and opens the listener to
     /// all addresses.

@@ -486,13 +486,13 @@ async fn an_unusable_token_file_or_ca_of_the_brokers_is_a_problem_until_it_is_me
     site.edit("admin = {", "admin = { write_token_file = 'token',");
     site.edit("endpoints", "tls.ca = 'ca'\nendpoints");
     site.run("reload").await;
-    for (file, good, whose) in [
-        ("token", "another\n", "admin.write_token_file"),
-        ("ca", &site.root.cert_pem, "pool brokers"),
+    for (file, good, problem) in [
+        ("token", "another\n", "admin.write_token_file is missing or empty"),
+        ("ca", &site.root.cert_pem, "pool brokers cannot be used"),
     ] {
         for (content, is_problem) in [("", true), (good, false)] {
             site.write(file, content);
-            site.wait_problem(&format!("{whose} cannot be used"), is_problem).await;
+            site.wait_problem(problem, is_problem).await;
         }
     }
 }

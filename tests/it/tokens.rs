@@ -1,13 +1,19 @@
-//! The tokens of the admin API, when their files change.
+//! Who may use the admin API: tokens when their files change, and users where there is no token.
 
 use crate::running::{RunningBinary, free_port};
 use crate::support::certs::Folder;
+use crate::support::machine;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpSocket;
 
 /// The status of a request that only the write token may make, and that changes nothing.
 async fn status(admin: SocketAddr, token: &str) -> u16 {
-    let mut stream = tokio::net::TcpStream::connect(admin).await.unwrap();
+    status_by(TcpSocket::new_v4().unwrap(), admin, token).await
+}
+
+async fn status_by(socket: TcpSocket, admin: SocketAddr, token: &str) -> u16 {
+    let mut stream = socket.connect(admin).await.unwrap();
     let request = format!(
         "POST /api/v1/clients/nobody/kick HTTP/1.0\r\nauthorization: Bearer {token}\r\n\r\n"
     );
@@ -33,9 +39,9 @@ pools.brokers.endpoints = ["127.0.0.1:1"]
     let running = RunningBinary::start(&folder.write("tidegate.toml", &text));
     running.wait_logged(1, "started").await;
 
-    folder.write("read", "");
+    folder.write("read", "two\nlines\n");
     folder.write("write", "new");
-    running.wait_logged_for_file(1, "read: it is empty").await;
+    running.wait_logged_for_file(1, "read: it is not one line").await;
     running.wait_logged_for_file(1, "write: it may be cut off").await;
     for (token, expected) in [("old-reader", 403), ("old-writer", 200), ("new", 401), ("", 401)] {
         assert_eq!(status(admin, token).await, expected, "{token:?}");
@@ -52,4 +58,28 @@ pools.brokers.endpoints = ["127.0.0.1:1"]
     running.signal(rustix::process::Signal::HUP);
     running.wait_logged(3, "admin.write_token_file").await;
     assert!(!running.log().contains("-writer"), "{}", running.log());
+}
+
+#[tokio::test]
+async fn without_a_token_the_own_user_is_served_and_another_one_is_not() {
+    let folder = Folder::new();
+    let admin = free_port();
+    let text = format!(
+        r#"
+admin.bind = "{admin}"
+instance = {{ workers = 1, sandbox = true }}
+listeners = [{{ bind = "127.0.0.1:0" }}]
+pools.brokers.endpoints = ["127.0.0.1:1"]
+"#
+    );
+    let running = RunningBinary::start(&folder.write("tidegate.toml", &text));
+    running.wait_logged(1, "started").await;
+    assert_eq!(status(admin, "").await, 200);
+
+    let of_another = TcpSocket::new_v4().unwrap();
+    let given_away = std::os::unix::fs::fchown(&of_another, Some(4711), None);
+    if machine::skips(given_away.is_err(), "unavoidable", "no second user; run as root") {
+        return;
+    }
+    assert_eq!(status_by(of_another, admin, "").await, 403);
 }

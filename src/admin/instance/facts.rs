@@ -270,6 +270,11 @@ fn fault_problem(whose: &str, fault: FileFault) -> Problem {
             format!("changed {whose} cannot be used"),
             "the former token stays valid until the file has a new one; the log names the error",
         ),
+        FileFault::WithdrawnToken => (
+            ProblemCause::FilesRefused,
+            format!("{whose} is missing or empty"),
+            "its token is refused, and no reload or start succeeds; write a new one with `tidegate keygen FILE`",
+        ),
         FileFault::UnusableBrokerTls => (
             ProblemCause::FilesRefused,
             format!("changed certificate files of {whose} cannot be used"),

@@ -355,3 +355,29 @@ async fn a_stream_of_events_ends_after_45_s_although_events_are_waiting() {
         assert_eq!(stream.frame().await.is_none(), has_ended, "{age_s}");
     }
 }
+
+#[test]
+fn without_a_token_other_users_get_only_the_page_the_health_checks_and_the_metrics() {
+    use crate::admin::peer_user::PeerUser;
+    let server = start_server(None, |_| {});
+    for user in [PeerUser::Other, PeerUser::Unknown] {
+        let refusal = |method: &str, path: &str| {
+            let request = hyper::Request::builder().method(method).uri(path);
+            let (parts, ()) = request.header("host", "localhost").body(()).unwrap().into_parts();
+            let admitted =
+                handlers::admit(&*server.backend, &AdminSettings::default(), &parts, user);
+            admitted.err().map(|reply| reply.status().as_u16())
+        };
+        for path in ["/", "/healthz", "/readyz", "/metrics"] {
+            assert_eq!(refusal("GET", path), None, "{path}");
+        }
+        for (method, path) in [
+            ("GET", "/api/v1/clients"),
+            ("GET", "/api/v1/unknown"),
+            ("POST", "/api/v1/bans?cidr=10.0.0.0/8"),
+            ("POST", "/api/v1/reload?check"),
+        ] {
+            assert_eq!(refusal(method, path), Some(403), "{path}");
+        }
+    }
+}

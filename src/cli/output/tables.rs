@@ -179,12 +179,16 @@ pub(crate) fn status_table(status: &StatusView, problems: &[ProblemView]) -> Str
     labelled(&rows) + &problems.iter().map(problem_lines).collect::<String>()
 }
 
-/// `tidegate status` without the token that the instance requires.
+/// `tidegate status` without the right to read more.
 pub(crate) fn readiness_table(readiness: &ReadinessView) -> String {
     labelled(&[
         ("phase", phase(&readiness.phase, readiness.ready)),
         ("ready", yes_no(readiness.ready)),
-        ("more", "with the token of the admin API: --token-file".to_owned()),
+        (
+            "more",
+            "with the token of the admin API (--token-file), or with sudo if it has none"
+                .to_owned(),
+        ),
     ])
 }
 

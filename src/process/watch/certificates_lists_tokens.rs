@@ -13,6 +13,7 @@ use crate::process::listener_set::log_certificates;
 use crate::running::listeners::ListenerTable;
 use crate::running::pools::RunningPool;
 use crate::running::watched_files::FileFault;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -65,6 +66,7 @@ pub(super) enum FileUpdate {
     Certificates(Box<IdentityRenewal>),
     /// `None`: the file cannot be used.
     List(Option<AddressSet>),
+    /// An empty token matches no request.
     Token(Secret),
 }
 
@@ -212,6 +214,7 @@ impl FileOwner {
     /// What to show as a problem after a check that has ended in `state`.
     pub(super) fn fault(&self, state: &FileState, is_emptied: bool) -> Option<FileFault> {
         match self {
+            Self::Token(_, token) if token.is_withdrawn() => Some(FileFault::WithdrawnToken),
             Self::Token(..) => state.mistake().map(|_| FileFault::UnusableToken),
             Self::Pool(_) => state.mistake().map(|_| FileFault::UnusableBrokerTls),
             _ => is_emptied.then_some(FileFault::EmptiedDenyFile),
@@ -319,18 +322,25 @@ fn check_token(
 ) -> (FileState, Option<FileUpdate>) {
     let mut update = None;
     let file = &in_force.file;
-    let state = state.check(
-        whose,
-        vec![file.clone()],
-        || QUIET,
-        |_| match token::read(in_force) {
-            Ok(secret) => {
-                update = (secret != in_force.secret).then_some(FileUpdate::Token(secret));
-                Vec::new()
+    let was_absent = Cell::new(false);
+    let quiet = || {
+        was_absent.set(token::read(in_force).is_err_and(|error| error.is_absence()));
+        if was_absent.get() { token::WITHDRAWN_AFTER } else { QUIET }
+    };
+    let state = state.check(whose, vec![file.clone()], quiet, |is_being_written| {
+        let (secret, mistakes) = match token::read(in_force) {
+            Ok(secret) => (Some(secret), Vec::new()),
+            Err(error) => {
+                let is_withdrawn = error.is_absence() && was_absent.get() && !is_being_written;
+                let secret = is_withdrawn.then(|| Secret::new(String::new()));
+                (secret, vec![format!("{}: {error}", file.display())])
             }
-            Err(error) => vec![format!("{}: {error}", file.display())],
-        },
-    );
+        };
+        update = secret.filter(|secret| *secret != in_force.secret).map(FileUpdate::Token);
+        // No previous contents stay in use, as the log would say of a mistake.
+        let is_withdrawn = in_force.is_withdrawn() || update.is_some();
+        if is_withdrawn && was_absent.get() { Vec::new() } else { mistakes }
+    });
     (state, update)
 }
 
@@ -355,8 +365,13 @@ fn replace_token(whose: &str, admin: &SharedSettings, field: TokenField, secret:
     let mut settings = AdminSettings::clone(&admin.load());
     if let Some(token) = field(&mut settings) {
         token.secret = secret;
+        let is_withdrawn = token.is_withdrawn();
         admin.store(Arc::new(settings));
-        tracing::info!(target: LOG_TARGET, whose, "token read");
+        if is_withdrawn {
+            tracing::warn!(target: LOG_TARGET, whose, "token withdrawn, because its file is missing or empty; write a new one");
+        } else {
+            tracing::info!(target: LOG_TARGET, whose, "token read");
+        }
     }
 }
 
@@ -394,6 +409,42 @@ fn renew(store: &Store, renewal: IdentityRenewal) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_token_is_withdrawn_when_its_file_has_been_missing_or_empty_for_ten_seconds() {
+        let file = std::env::temp_dir().join(format!("tidegate-withdrawn-{}", std::process::id()));
+        // The file is absent from the fifth second until `back_at`. Each update is the second and
+        // the token.
+        for (is_deleted, back_at, expected) in [
+            (true, 14, &[(15, "new")][..]),
+            (false, 14, &[(15, "new")]),
+            (true, 20, &[(15, ""), (21, "new")]),
+            (false, 20, &[(15, ""), (21, "new")]),
+        ] {
+            let mut token = AdminToken { file: file.clone(), secret: Secret::new("old".into()) };
+            let mut state = FileState::default();
+            let mut updates = Vec::new();
+            for second in 0..30 {
+                match second {
+                    0 => std::fs::write(&file, "old\n").unwrap(),
+                    5 if is_deleted => std::fs::remove_file(&file).unwrap(),
+                    5 => std::fs::write(&file, "\n").unwrap(),
+                    _ if second == back_at => std::fs::write(&file, "new\n").unwrap(),
+                    _ => {}
+                }
+                let (next, update) = check_token("nobody", state, &token);
+                state = next;
+                if let Some(FileUpdate::Token(secret)) = update {
+                    updates.push((second, secret.expose().to_owned()));
+                    token.secret = secret;
+                }
+                tokio::time::advance(Duration::from_secs(1)).await;
+            }
+            std::fs::remove_file(&file).unwrap();
+            let updates: Vec<_> = updates.iter().map(|(at, token)| (*at, token.as_str())).collect();
+            assert_eq!(updates, expected, "{is_deleted}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_last_line_that_may_be_cut_off_counts_late_and_not_while_the_list_grows() {

@@ -3,16 +3,23 @@
 //! Any part of a token is a valid token, and a short one is easy to guess. So a file only counts as
 //! complete if it ends with a line feed, or if its token is as long as the one in force or too long
 //! to guess. A reload takes any token.
+//!
+//! Deleting or emptying the file withdraws its token, as an operator expects after a leak.
 
 use crate::config::{AdminToken, Environment as _, System};
 use std::io;
+use std::time::Duration;
 use tidegate_runtime::secret::{Secret, SecretError};
 use tidegate_runtime::{encoding, files};
 
 /// In hexadecimal digits, these are 96 bits.
 const UNGUESSABLE_BYTES: usize = 24;
 
-/// Why the token in force stays. No message contains a part of the file.
+/// How long a file has to be missing or empty until its token is withdrawn. A file that is being
+/// replaced is so for a moment, and must not lock anybody out.
+pub(super) const WITHDRAWN_AFTER: Duration = Duration::from_secs(10);
+
+/// Why a file has no new token. No message contains a part of the file.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TokenFileError {
     #[error("cannot read it: {0}")]
@@ -25,6 +32,17 @@ pub(super) enum TokenFileError {
         "it may be cut off: its token is shorter than the one in force; end it with a line feed"
     )]
     Incomplete,
+}
+
+impl TokenFileError {
+    /// Whether the file is missing or empty.
+    pub(super) fn is_absence(&self) -> bool {
+        match self {
+            Self::Read(error) => error.kind() == io::ErrorKind::NotFound,
+            Self::Empty => true,
+            Self::NotOneLine | Self::Incomplete => false,
+        }
+    }
 }
 
 /// The token that the file has now.
@@ -42,7 +60,12 @@ fn parse(content: Vec<u8>, in_force: &Secret) -> Result<Secret, TokenFileError> 
         Err(SecretError::Empty) => return Err(TokenFileError::Empty),
         Ok(_) | Err(SecretError::SeveralLines) => return Err(TokenFileError::NotOneLine),
     };
-    let is_short = token.expose().len() < in_force.expose().len().min(UNGUESSABLE_BYTES);
+    let bytes_min = match in_force.expose().len() {
+        // The token has been withdrawn.
+        0 => UNGUESSABLE_BYTES,
+        length => length.min(UNGUESSABLE_BYTES),
+    };
+    let is_short = token.expose().len() < bytes_min;
     if is_short && !text.ends_with('\n') {
         return Err(TokenFileError::Incomplete);
     }
@@ -58,6 +81,13 @@ mod tests {
         let in_force = Secret::new("0".repeat(64));
         let is_taken = |length| parse(vec![b'1'; length], &in_force).is_ok();
         assert_eq!([23, 24, 43].map(is_taken), [false, true, true]);
+    }
+
+    #[test]
+    fn the_beginning_of_a_token_does_not_follow_a_withdrawn_one() {
+        let withdrawn = Secret::new(String::new());
+        assert!(parse(b"n".to_vec(), &withdrawn).is_err());
+        assert!(parse(b"new\n".to_vec(), &withdrawn).is_ok());
     }
 
     #[test]
