@@ -75,7 +75,12 @@ pub(super) enum ForeignHeader {
 ///
 /// `name` is that of the instance. Browsers send `Origin` with every write and every cross-origin
 /// request that a script can read, and do not let a page choose `Host`.
-pub(super) fn foreign(parts: &Parts, name: &str, writes: bool) -> Option<ForeignHeader> {
+pub(super) fn foreign(
+    parts: &Parts,
+    scheme: &str,
+    name: &str,
+    writes: bool,
+) -> Option<ForeignHeader> {
     let Some(host) = host(parts) else {
         return Some(ForeignHeader::Host);
     };
@@ -87,7 +92,7 @@ pub(super) fn foreign(parts: &Parts, name: &str, writes: bool) -> Option<Foreign
     }
     let mut origins = parts.headers.get_all(ORIGIN).iter();
     let origin = origins.next()?;
-    let same = !writes && origins.next().is_none() && is_origin(origin.as_bytes(), host);
+    let same = !writes && origins.next().is_none() && is_origin(origin.as_bytes(), scheme, host);
     (!same).then_some(ForeignHeader::Origin)
 }
 
@@ -132,9 +137,9 @@ fn is_ours(host: &str, name: &str) -> bool {
         && (is_address || host.eq_ignore_ascii_case("localhost") || host.eq_ignore_ascii_case(name))
 }
 
-fn is_origin(origin: &[u8], host: &str) -> bool {
-    origin.split_at_checked("http://".len()).is_some_and(|(scheme, rest)| {
-        scheme.eq_ignore_ascii_case(b"http://") && rest.eq_ignore_ascii_case(host.as_bytes())
+fn is_origin(origin: &[u8], scheme: &str, host: &str) -> bool {
+    origin.split_at_checked(scheme.len()).is_some_and(|(first, rest)| {
+        first.eq_ignore_ascii_case(scheme.as_bytes()) && rest.eq_ignore_ascii_case(host.as_bytes())
     })
 }
 
@@ -228,7 +233,7 @@ mod tests {
         expected: Option<ForeignHeader>,
     ) {
         let (parts, ()) = request.body(()).unwrap().into_parts();
-        assert_eq!(foreign(&parts, "lb-1.example", writes), expected, "{parts:?}");
+        assert_eq!(foreign(&parts, "http://", "lb-1.example", writes), expected, "{parts:?}");
     }
 
     fn request() -> hyper::http::request::Builder {

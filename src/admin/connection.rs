@@ -5,6 +5,7 @@ use super::deadline::{ConnectionDeadline, DeadlineStream};
 use super::handlers;
 use super::peer_user::PeerUser;
 use super::reply::ApiReply;
+use super::transport;
 use super::walker::AdminApi;
 use crate::config::AdminSettings;
 use arc_swap::ArcSwap;
@@ -52,11 +53,18 @@ impl AdminConnection {
             limits.idle_timeout,
             Arc::clone(&self.slot),
         ));
+        let tls = self.shared.settings.load().tls.clone();
+        let opening = tokio::time::timeout_at(deadline.at(), transport::open(stream, tls.as_ref()));
+        let stream = match opening.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(stream) => stream,
+            Err(error) => return tracing::debug!(%error, "admin connection without a handshake"),
+        };
+        let is_plain = transport::is_plain(&stream);
         let io = TokioIo::new(DeadlineStream::new(stream, Arc::clone(&deadline)));
         let service = service_fn(|request| {
             let deadline = Arc::clone(&deadline);
             async move {
-                let reply = self.respond(request).await;
+                let reply = self.respond(request, is_plain).await;
                 deadline.responded();
                 priority::give_way();
                 // Pipelined requests of one client must not delay those of others.
@@ -98,9 +106,13 @@ impl AdminConnection {
 
     /// Authorizes the head before it reads the body, so that an unauthorized client cannot hold the
     /// connection with a slow body.
-    async fn respond(&self, request: Request<Incoming>) -> ApiReply {
+    async fn respond(&self, request: Request<Incoming>, is_plain: bool) -> ApiReply {
         let AdminShared { api, settings, limits, .. } = &*self.shared;
         let settings = settings.load_full();
+        // For each request, because a connection may be older than the reload that turned TLS on.
+        if is_plain && settings.tls.is_some() && !is_health_check(&request) {
+            return handlers::needs_tls();
+        }
         let (parts, body) = request.into_parts();
         let admitted = match handlers::admit(&*api.backend, &settings, &parts, self.user) {
             Ok(admitted) => admitted,
@@ -174,11 +186,18 @@ impl Default for AdminLimits {
 
 pub(super) struct AdminShared {
     pub(super) api: AdminApi,
-    /// Only the tokens can change: the address is that of the socket.
+    /// The tokens and TLS can change: the address is that of the socket.
     pub(super) settings: Arc<ArcSwap<AdminSettings>>,
     pub(super) limits: AdminLimits,
     /// Places for the orders that are being executed, as many as for connections.
     pub(super) orders: Arc<Semaphore>,
     /// The server waits for these when it stops.
     pub(super) tasks: TaskTracker,
+}
+
+/// A balancer's or a supervisor's check, which has no token and needs no TLS. A command asks the
+/// same path to learn whether it may send its token.
+fn is_health_check(request: &Request<Incoming>) -> bool {
+    matches!(request.uri().path(), "/healthz" | "/readyz")
+        && !request.headers().contains_key(header::UPGRADE_INSECURE_REQUESTS)
 }

@@ -4,6 +4,7 @@
 
 use super::connection_table::ConnectionSlot;
 use super::eviction::RequestState;
+use super::transport::AdminStream;
 use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
@@ -11,7 +12,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 /// When a connection is closed. Updated while the connection is polled, and read right after.
@@ -62,12 +62,12 @@ impl ConnectionDeadline {
 
 /// A stream that reports received bytes to its [`ConnectionDeadline`].
 pub(super) struct DeadlineStream {
-    stream: TcpStream,
+    stream: AdminStream,
     deadline: Arc<ConnectionDeadline>,
 }
 
 impl DeadlineStream {
-    pub(super) const fn new(stream: TcpStream, deadline: Arc<ConnectionDeadline>) -> Self {
+    pub(super) const fn new(stream: AdminStream, deadline: Arc<ConnectionDeadline>) -> Self {
         Self { stream, deadline }
     }
 }

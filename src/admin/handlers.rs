@@ -62,7 +62,8 @@ pub(super) fn admit<'p>(
     }
     if !is_open
         && !rights.is_authenticated
-        && let Some(foreign) = authorization::foreign(request, backend.name(), writes)
+        && let Some(foreign) =
+            authorization::foreign(request, settings.scheme(), backend.name(), writes)
     {
         return Err(refuse_foreign(foreign, backend.name()).into());
     }
@@ -318,6 +319,13 @@ async fn clients(api: &AdminApi, selector: Option<&str>, request: &Parts) -> Api
         json(StatusCode::OK, &clients::merge(own, &others, &query))
     })
     .await
+}
+
+pub(super) fn needs_tls() -> ApiReply {
+    let error = "this admin API has TLS; write https:// instead of http://";
+    let mut reply = failure(StatusCode::UPGRADE_REQUIRED, error, &[]);
+    set(&mut reply, header::CONNECTION, "close");
+    reply
 }
 
 pub(super) fn unreadable(too_large: bool) -> ApiReply {

@@ -6,10 +6,10 @@
 //!   `page`, and `members` for those of other members. Their types are in [`tidegate_api`].
 //! - their data: `backend` is the interface, `instance` implements it, `walker` runs what visits
 //!   all connections, `history` keeps the plots, `problem_log` writes problems to the log
-//! - the server: `server`, `connection`, `deadline`, and `eviction` with `connection_table` (which
-//!   connection is closed when all are in use)
+//! - the server: `server`, `connection`, `transport`, `deadline`, and `eviction` with
+//!   `connection_table` (which connection is closed when all are in use)
 //!
-//! Non-goals: TLS (bind to loopback or use a TLS proxy), and routes that change the configuration.
+//! Non-goals: accounts, roles, and routes that change the configuration.
 
 mod authorization;
 mod backend;
@@ -34,6 +34,7 @@ mod reply;
 mod server;
 #[cfg(test)]
 pub(crate) mod tests;
+mod transport;
 mod walker;
 
 pub use backend::{AdminBackend, PendingFiles, PendingSave, WalkingBackend};

@@ -67,7 +67,7 @@ pub struct AdminBindError {
 }
 
 /// Where a browser on this host finds the status page, if the API is bound to `addr`.
-pub fn page_url(mut addr: SocketAddr) -> String {
+pub fn page_url(settings: &AdminSettings, mut addr: SocketAddr) -> String {
     if addr.ip().is_unspecified() {
         addr.set_ip(if addr.is_ipv4() {
             Ipv4Addr::LOCALHOST.into()
@@ -75,7 +75,7 @@ pub fn page_url(mut addr: SocketAddr) -> String {
             Ipv6Addr::LOCALHOST.into()
         });
     }
-    format!("http://{addr}/")
+    format!("{}{addr}/", settings.scheme())
 }
 
 /// Binds the admin socket. Separate from [`start`], so that a port in use is reported as an error
@@ -170,7 +170,7 @@ impl AdminHandle {
         Arc::clone(&self.settings)
     }
 
-    /// Replaces the tokens, from the next request on. The address does not change.
+    /// Replaces the tokens and the certificate, from the next request or handshake on. The address does not change.
     pub fn configure(&self, settings: AdminSettings) {
         self.settings.store(Arc::new(settings));
     }

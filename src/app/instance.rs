@@ -104,7 +104,7 @@ impl Instance {
         };
         let (phase, active) = (control.phase.subscribe(), Arc::clone(&control.listeners.active));
         let (control, pools, tier) = control.start().inspect_err(|_error| stop.cancel())?;
-        tracing::info!(instance = %config.instance.name, version = VERSION, commit = release::commit(), %admin, page = %admin::page_url(admin), "started");
+        tracing::info!(instance = %config.instance.name, version = VERSION, commit = release::commit(), %admin, page = %admin::page_url(&config.admin, admin), "started");
         let named = |active: &ActiveListener| (active.settings.name.clone(), active.addr);
         Ok(Self {
             listeners: active.load().iter().map(named).collect(),

@@ -1,21 +1,19 @@
-//! HTTP client of the admin API, for the commands that query a running instance. Blocking, with one
-//! deadline and a size limit per request. Only plain http: the token is sent unencrypted, so use it
-//! on loopback or through a tunnel.
+//! The client of the admin API, for the commands that query a running instance: its requests, and
+//! its refusals in the words of the command line.
 
-use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
+use super::http::{self, DEADLINE, HttpError};
+use http_body_util::Empty;
 use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper::header::{ACCEPT, AUTHORIZATION, HOST, HeaderValue};
+use hyper::header::{ACCEPT, AUTHORIZATION, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::future::pending;
 use std::io;
 use std::marker::PhantomData;
-use std::pin::pin;
-use std::sync::OnceLock;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tidegate_api::bans::{BannedView, BansView};
 use tidegate_api::client_query::{ID_BYTES, beginning};
@@ -34,23 +32,30 @@ use tidegate_runtime::secret::Secret;
 use tidegate_runtime::units::format_duration;
 use tidegate_tier::orders::resolve::OrderRequest;
 use tidegate_wire::network::Network;
-use tokio::net::TcpStream;
-
-/// From the DNS lookup to the last byte of the response.
-const DEADLINE: Duration = Duration::from_secs(5);
-
-/// Size limit of a response: 100 endpoints take about 60 KB.
-const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// Not the URL of an admin API.
-    #[error("{0:?} is not the url of an admin api; write http://HOST:PORT")]
+    #[error("{0:?} is not the url of an admin api; write http://HOST:PORT or https://HOST:PORT")]
     Url(String),
-    /// The URL has the scheme https.
-    #[error("{0:?}: the admin api only supports http; use the loopback address or a tunnel")]
-    Scheme(String),
+    /// There are no certificates to verify the instance with.
+    #[error("no CA certificates: {0}; name the CA of the instance's admin.tls with --ca-file")]
+    Authorities(String),
+    /// The TLS handshake failed.
+    #[error(
+        "no TLS with {authority}; it needs admin.tls with a certificate for that host, and --ca-file has to name its CA"
+    )]
+    Handshake {
+        /// Host and port.
+        authority: String,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// The URL has http, and the instance has `admin.tls`.
+    #[error("the admin api has TLS; write --admin https://{0}, and name its CA with --ca-file")]
+    NeedsTls(String),
     /// The token contains characters that are not allowed in a header.
     #[error("the token contains characters that cannot be sent in a header")]
     Token,
@@ -72,7 +77,7 @@ pub enum ClientError {
         authority: String,
         /// The cause.
         #[source]
-        source: hyper::Error,
+        source: io::Error,
     },
     /// The response took too long.
     #[error("no answer from {0} within {DEADLINE:?}")]
@@ -159,41 +164,47 @@ type Requested<T> = Result<ApiResponse<T>, ClientError>;
 /// One admin API.
 #[derive(Clone, Debug)]
 pub struct Client {
-    host: String,
-    port: u16,
+    is_https: bool,
     authority: String,
     token: Option<Secret>,
+    ca_file: Option<PathBuf>,
+    /// Loaded for the first request over HTTPS.
+    tls: OnceLock<Arc<ClientConfig>>,
     recognised: OnceLock<()>,
 }
 
 impl Client {
-    /// A client of `http://HOST:PORT`; the scheme may be left out.
+    /// A client of `http://HOST:PORT` or `https://HOST:PORT`. Without a scheme, it is http.
     pub fn new(url: &str, token: Option<Secret>) -> Result<Self, ClientError> {
         let bad = || ClientError::Url(url.to_owned());
         let full = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
         let uri: Uri = full.parse().map_err(|_| bad())?;
-        if uri.scheme_str() != Some("http") {
-            return Err(ClientError::Scheme(url.to_owned()));
-        }
         let authority = uri.authority().ok_or_else(bad)?;
-        if authority.as_str().contains('@')
+        let has_bad_port =
+            !authority.as_str().ends_with(authority.host()) && authority.port_u16().is_none();
+        if !matches!(uri.scheme_str(), Some("http" | "https"))
+            || authority.as_str().contains('@')
+            || matches!(authority.host(), "" | "[]")
+            || has_bad_port
             || !matches!(uri.path(), "" | "/")
             || uri.query().is_some()
         {
             return Err(bad());
         }
-        let port = if authority.as_str().ends_with(authority.host()) {
-            80
-        } else {
-            authority.port_u16().ok_or_else(bad)?
-        };
-        // The resolver expects an IPv6 address without brackets.
-        let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
-        if host.is_empty() {
-            return Err(bad());
-        }
-        let authority = authority.as_str().to_owned();
-        Ok(Self { host, port, authority, token, recognised: OnceLock::new() })
+        Ok(Self {
+            is_https: uri.scheme_str() == Some("https"),
+            authority: authority.as_str().to_owned(),
+            token,
+            ca_file: None,
+            tls: OnceLock::new(),
+            recognised: OnceLock::new(),
+        })
+    }
+
+    /// Verifies the instance by the certificates in this file. `None`: by those of the system.
+    #[must_use]
+    pub fn with_ca_file(self, ca_file: Option<PathBuf>) -> Self {
+        Self { ca_file, ..self }
     }
 
     /// `GET /readyz`
@@ -381,91 +392,69 @@ impl Client {
     }
 
     fn request<T>(&self, method: Method, path: &str) -> Requested<T> {
-        // All fields of the views have defaults, so any JSON would read as "nothing is wrong".
-        // A proxy in between may pass only the second path.
-        if self.recognised.get().is_none()
-            && self.is_foreign("/readyz")?
-            && self.is_foreign("/api/v1/status")?
-        {
-            return Err(ClientError::OtherProgram(self.authority.clone()));
-        }
-        self.recognised.get_or_init(|| ());
         let (status, body) = self.fetch(method, path)?;
         self.parse_response(status, &body).map(Into::into)
     }
 
+    fn fetch(&self, method: Method, path: &str) -> Result<(StatusCode, Bytes), ClientError> {
+        // All fields of the views have defaults, so any JSON would read as "nothing is wrong".
+        // A proxy in between may pass only the second path. The first request has no token, which
+        // would otherwise go in clear text to a port that has TLS.
+        if self.recognised.get().is_none()
+            && self.is_foreign("/readyz", None)?
+            && self.is_foreign("/api/v1/status", self.token.as_ref())?
+        {
+            return Err(ClientError::OtherProgram(self.authority.clone()));
+        }
+        self.recognised.get_or_init(|| ());
+        self.send(method, path, self.token.as_ref())
+    }
+
     /// Whether no instance answers a path like this. Other refusals have messages of their own.
-    fn is_foreign(&self, path: &str) -> Result<bool, ClientError> {
-        let (status, body) = self.fetch(Method::GET, path)?;
+    fn is_foreign(&self, path: &str, token: Option<&Secret>) -> Result<bool, ClientError> {
+        let (status, body) = self.send(Method::GET, path, token)?;
         let json: Value = serde_json::from_slice(&body).unwrap_or_default();
         Ok(matches!(status.as_u16(), 200..=400 | 404) && !json["phase"].is_string())
     }
 
-    fn fetch(&self, method: Method, path: &str) -> Result<(StatusCode, Bytes), ClientError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_io()
-            .enable_time()
-            .build()
-            .map_err(ClientError::Runtime)?;
-        let exchange = async { tokio::time::timeout(DEADLINE, self.exchange(method, path)).await };
-        let outcome = runtime.block_on(exchange);
-        // A DNS lookup without a reply blocks a thread of the runtime; the command must not wait
-        // for it.
-        runtime.shutdown_background();
-        outcome.map_err(|_elapsed| ClientError::Deadline(self.authority.clone()))?
-    }
-
-    async fn exchange(
+    fn send(
         &self,
         method: Method,
         path: &str,
+        token: Option<&Secret>,
     ) -> Result<(StatusCode, Bytes), ClientError> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port))
-            .await
-            .map_err(|source| ClientError::Connect { authority: self.authority.clone(), source })?;
-        let broken = |source| ClientError::Exchange { authority: self.authority.clone(), source };
-        let mut request = Request::new(Empty::<Bytes>::new());
-        *request.method_mut() = method;
-        *request.uri_mut() =
-            path.parse().map_err(|_| ClientError::Url(format!("{}{path}", self.authority)))?;
-        let host = HeaderValue::from_str(&self.authority)
-            .map_err(|_| ClientError::Url(self.authority.clone()))?;
-        request.headers_mut().insert(HOST, host);
-        request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/json"));
-        if let Some(token) = &self.token {
-            let mut value =
-                HeaderValue::from_bytes(format!("Bearer {}", token.expose()).as_bytes())
-                    .map_err(|_| ClientError::Token)?;
+        let authority = self.authority.clone();
+        let url = format!("{}://{authority}{path}", if self.is_https { "https" } else { "http" });
+        let mut request = Request::builder().method(method).uri(&url);
+        request = request.header(ACCEPT, "application/json");
+        request = request.header(hyper::header::UPGRADE_INSECURE_REQUESTS, "1");
+        if let Some(token) = token {
+            let value = HeaderValue::from_bytes(format!("Bearer {}", token.expose()).as_bytes());
+            let mut value = value.map_err(|_| ClientError::Token)?;
             value.set_sensitive(true);
-            request.headers_mut().insert(AUTHORIZATION, value);
+            request = request.header(AUTHORIZATION, value);
         }
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        let mut exchange = pin!(async {
-            let response = sender.send_request(request).await.map_err(broken)?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| match error.downcast::<hyper::Error>() {
-                Ok(source) => broken(*source),
-                Err(other) => {
-                    debug_assert!(other.is::<LengthLimitError>());
-                    ClientError::TooLong(self.authority.clone())
-                }
-            })?;
-            Ok((status, body.to_bytes()))
-        });
-        let mut driver = pin!(async {
-            // The exchange gets the same error with a better message. The end of the connection
-            // must not end the exchange.
-            if let Err(error) = connection.await {
-                tracing::debug!(%error, "admin connection ended");
-            }
-            pending::<()>().await;
-        });
-        tokio::select! {
-            outcome = &mut exchange => outcome,
-            () = &mut driver => pending().await,
+        let request = request.body(Empty::new()).map_err(|_| ClientError::Url(url))?;
+        match http::send(request, self.tls()?) {
+            Ok((StatusCode::UPGRADE_REQUIRED, _)) => Err(ClientError::NeedsTls(authority)),
+            Ok(response) => Ok(response),
+            Err(HttpError::Connect(source)) => Err(ClientError::Connect { authority, source }),
+            Err(HttpError::Handshake(source)) => Err(ClientError::Handshake { authority, source }),
+            Err(HttpError::Exchange(source)) => Err(ClientError::Exchange { authority, source }),
+            Err(HttpError::Deadline) => Err(ClientError::Deadline(authority)),
+            Err(HttpError::TooLong) => Err(ClientError::TooLong(authority)),
+            Err(HttpError::Runtime(source)) => Err(ClientError::Runtime(source)),
         }
+    }
+
+    /// `None`: the URL has http.
+    fn tls(&self) -> Result<Option<Arc<ClientConfig>>, ClientError> {
+        if self.is_https && self.tls.get().is_none() {
+            let loaded = http::tls_config(self.ca_file.as_deref());
+            let loaded = loaded.map_err(ClientError::Authorities)?;
+            self.tls.get_or_init(|| loaded);
+        }
+        Ok(self.tls.get().cloned())
     }
 
     fn parse_response(&self, status: StatusCode, body: &[u8]) -> Result<Value, ClientError> {
@@ -529,25 +518,34 @@ mod tests {
 
     #[test]
     fn urls_are_read_with_and_without_scheme() {
-        for (url, host, port) in [
-            ("http://127.0.0.1:9090", "127.0.0.1", 9090),
-            ("127.0.0.1:9090", "127.0.0.1", 9090),
-            ("http://lb-1.example:9090/", "lb-1.example", 9090),
-            ("http://[::1]:9090", "::1", 9090),
-            ("http://lb-1.example", "lb-1.example", 80),
+        for (url, is_https, authority) in [
+            ("http://127.0.0.1:9090", false, "127.0.0.1:9090"),
+            ("127.0.0.1:9090", false, "127.0.0.1:9090"),
+            ("https://lb-1.example:9090/", true, "lb-1.example:9090"),
+            ("http://[::1]:9090", false, "[::1]:9090"),
+            ("http://lb-1.example", false, "lb-1.example"),
         ] {
             let client = Client::new(url, None).unwrap();
-            assert_eq!((client.host.as_str(), client.port), (host, port), "{url}");
+            assert_eq!(
+                (client.is_https, client.authority.as_str()),
+                (is_https, authority),
+                "{url}"
+            );
         }
     }
 
     #[test]
     fn urls_that_cannot_work_are_refused_with_a_reason() {
-        assert!(matches!(Client::new("https://a:1", None), Err(ClientError::Scheme(_))));
-        assert!(matches!(Client::new("ftp://a:1", None), Err(ClientError::Scheme(_))));
-        for url in
-            ["", "http://", "http://a:b", "http://a:99999", "http://u@a:1", "http://a:1/x", "a b"]
-        {
+        for url in [
+            "",
+            "ftp://a:1",
+            "http://",
+            "http://a:b",
+            "http://a:99999",
+            "http://u@a:1",
+            "http://a:1/x",
+            "a b",
+        ] {
             let error = Client::new(url, None).unwrap_err();
             assert!(matches!(error, ClientError::Url(_)), "{url}: {error:?}");
         }

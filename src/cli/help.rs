@@ -72,7 +72,7 @@ mod tests {
         for command in Cli::command().get_subcommands() {
             for argument in command.get_arguments().filter(|one| one.get_help_heading().is_some()) {
                 let name = argument.get_id().as_str();
-                let is_common = ["admin", "token_file", "json", "color"].contains(&name);
+                let is_common = ["admin", "token_file", "ca_file", "json", "color"].contains(&name);
                 assert!(is_common, "{} {name}", command.get_name());
             }
         }

@@ -13,6 +13,7 @@ mod clients;
 mod closing_notes;
 mod empty;
 mod help;
+mod http;
 mod import;
 mod init;
 mod level_command;
@@ -245,7 +246,7 @@ pub fn main() -> ExitCode {
             eprint_line(&format!("tidegate: {error:#}"));
             match error.downcast_ref() {
                 // The URL comes from the environment: an invalid option is rejected earlier.
-                Some(ClientError::Url(_) | ClientError::Scheme(_)) => ExitCode::from(EXIT_USAGE),
+                Some(ClientError::Url(_)) => ExitCode::from(EXIT_USAGE),
                 _ => ExitCode::FAILURE,
             }
         }

@@ -33,12 +33,18 @@ const ADMIN_VARIABLE: &str = "TIDEGATE_ADMIN";
 /// The environment variable for `--token-file`.
 const TOKEN_FILE_VARIABLE: &str = "TIDEGATE_TOKEN_FILE";
 
+/// The environment variable for `--ca-file`.
+const CA_FILE_VARIABLE: &str = "TIDEGATE_CA_FILE";
+
 /// clap cannot name the variable of a default without its `env` feature.
 const ADMIN_HELP: &str =
     "Admin API of the instance\n[default: $TIDEGATE_ADMIN or http://127.0.0.1:9090]";
 
 const TOKEN_FILE_HELP: &str =
     "File with the bearer token of the admin API\n[default: $TIDEGATE_TOKEN_FILE]";
+
+const CA_FILE_HELP: &str =
+    "File with the CA of an admin API with https\n[default: $TIDEGATE_CA_FILE or the system's CAs]";
 
 /// Lists the values itself: clap would append them, and make this the longest line of the help.
 const COLOR_HELP: &str =
@@ -52,6 +58,8 @@ pub(super) struct AdminArgs {
     admin: Option<String>,
     #[arg(long, value_name = "FILE", help = TOKEN_FILE_HELP)]
     token_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", help = CA_FILE_HELP)]
+    ca_file: Option<PathBuf>,
     /// Print the response as JSON
     #[arg(long)]
     pub(super) json: bool,
@@ -108,6 +116,7 @@ impl AdminArgs {
         Self {
             admin: self.admin.clone().or_else(|| global.admin.clone()),
             token_file: self.token_file.clone().or_else(|| global.token_file.clone()),
+            ca_file: self.ca_file.clone().or_else(|| global.ca_file.clone()),
             json: self.json || global.json,
             color: self.color.or(global.color),
         }
@@ -118,6 +127,7 @@ impl AdminArgs {
         match self {
             Self { admin: Some(_), .. } => Some("--admin"),
             Self { token_file: Some(_), .. } => Some("--token-file"),
+            Self { ca_file: Some(_), .. } => Some("--ca-file"),
             Self { json: true, .. } => Some("--json"),
             Self { color: Some(_), .. } => Some("--color"),
             _ => None,
@@ -149,7 +159,8 @@ impl AdminArgs {
             None => (variable(TOKEN_FILE_VARIABLE).map(PathBuf::from), TOKEN_FILE_VARIABLE),
         };
         let token = file.map(|path| read_token(&path, origin)).transpose()?;
-        Ok(Client::new(&url, token)?)
+        let ca_file = self.ca_file.clone().or_else(|| variable(CA_FILE_VARIABLE).map(Into::into));
+        Ok(Client::new(&url, token)?.with_ca_file(ca_file))
     }
 
     pub(super) fn show<T: DeserializeOwned>(

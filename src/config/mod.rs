@@ -33,8 +33,8 @@ pub use error::{ConfigError, ConfigErrors};
 pub use key::{Declaration, KeyDefault, ValueForm};
 pub(crate) use resolve::capacity::reserved;
 pub use settings::{
-    AccessLog, AdminSettings, AdminToken, BanSettings, Config, DrainSettings, InstanceSettings,
-    LogSettings, NameServerSettings, PoolConfig, TicketMode, TlsSettings,
+    AccessLog, AdminSettings, AdminTls, AdminToken, BanSettings, Config, DrainSettings,
+    InstanceSettings, LogSettings, NameServerSettings, PoolConfig, TicketMode, TlsSettings,
 };
 
 use context::{ConfigContext, Findings};

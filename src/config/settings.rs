@@ -5,6 +5,7 @@ use hickory_proto::rr::Name;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tidegate_brokers::discovery;
 use tidegate_brokers::health;
@@ -113,6 +114,32 @@ pub struct AdminSettings {
     /// `write_token_file`: token for requests that change something; it also allows reading.
     /// Without it, `token` allows both.
     pub write_token: Option<AdminToken>,
+    /// `tls`; `None`: plain HTTP.
+    pub tls: Option<AdminTls>,
+}
+
+/// `admin.tls`, with what its files hold. Clones share the certificate, and see its renewals.
+#[derive(Clone, Debug)]
+pub struct AdminTls {
+    /// The files.
+    pub settings: Arc<tls::ServerSettings>,
+    /// The certificate in use.
+    pub store: Arc<tls::Store>,
+}
+
+impl PartialEq for AdminTls {
+    fn eq(&self, other: &Self) -> bool {
+        self.settings == other.settings
+    }
+}
+
+impl Eq for AdminTls {}
+
+impl AdminSettings {
+    /// How a URL of the API begins.
+    pub const fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https://" } else { "http://" }
+    }
 }
 
 /// A token of the admin API.
@@ -133,7 +160,12 @@ impl AdminToken {
 
 impl Default for AdminSettings {
     fn default() -> Self {
-        Self { bind: SocketAddr::from(([127, 0, 0, 1], 9090)), token: None, write_token: None }
+        Self {
+            bind: SocketAddr::from(([127, 0, 0, 1], 9090)),
+            token: None,
+            write_token: None,
+            tls: None,
+        }
     }
 }
 

@@ -296,7 +296,7 @@ fn invalid_arguments_are_usage_errors() {
         (&["drain", endpoint, "--timeout", "2s"], "--wait"),
         (&["pools", ""], "[NAME]"),
         (&["pools", "--watch", "emqx"], "put --watch last"),
-        (&["status", "--admin", "https://lb-1"], "only supports http"),
+        (&["status", "--admin", "ftp://lb-1"], "or https://HOST:PORT"),
         (&["--admin", "a b", "status"], "write http://HOST:PORT"),
         (&["completions", "cmd"], "possible values: bash"),
     ] {
@@ -305,7 +305,7 @@ fn invalid_arguments_are_usage_errors() {
         assert!(error.starts_with("error: ") && error.contains(part), "{args:?} {error}");
     }
     let mut by_environment = tidegate(&["status"]);
-    let output = by_environment.env("TIDEGATE_ADMIN", "https://lb-1").output();
+    let output = by_environment.env("TIDEGATE_ADMIN", "ftp://lb-1").output();
     assert_eq!(output.unwrap().status.code(), Some(64));
 }
 

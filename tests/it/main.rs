@@ -6,6 +6,7 @@
 mod support;
 
 mod absent;
+mod admin_tls;
 mod balancer;
 mod bans;
 mod certificates;

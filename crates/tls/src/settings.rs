@@ -37,6 +37,32 @@ pub struct ServerSettings {
     pub tickets: TicketKeys,
 }
 
+impl ServerSettings {
+    /// For a server of HTTP with one certificate, whose clients need none.
+    pub fn for_https(pair: PairSettings) -> Self {
+        Self {
+            pairs: vec![pair],
+            cert_dir: None,
+            clients: ClientSettings {
+                ca: None,
+                auth: ClientAuth::Off,
+                intermediates_max: None,
+                crl: Vec::new(),
+                crl_expired: CrlExpired::Accept,
+                on_revoked: OnRevoked::Keep,
+            },
+            min_version: MinVersion::Tls12,
+            cipher_order: CipherOrder::Server,
+            ciphers: Vec::new(),
+            groups: Vec::new(),
+            alpn: Vec::new(),
+            record_bytes_max: None,
+            legacy_pool: None,
+            tickets: TicketKeys::Off,
+        }
+    }
+}
+
 /// A certificate with its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PairSettings {

@@ -219,10 +219,6 @@ impl InstanceBackend {
     /// Certificates and address lists.
     fn file_problems(&self) -> Vec<Problem> {
         let now = i64::try_from(wall_time().as_secs()).unwrap_or(i64::MAX);
-        let refused = |text: String, advice| {
-            Problem::new(ProblemCause::FilesRefused, Severity::Warn, text.clone(), advice)
-                .about([text])
-        };
         let mut found = Vec::new();
         for listener in &**self.listeners.load() {
             let name = &listener.settings.name;
@@ -231,36 +227,48 @@ impl InstanceBackend {
                 let advice = "the former list stays in force, but no reload or start succeeds; `tidegate check` names the errors";
                 found.push(refused(text, advice));
             }
-            let Some(store) = &listener.store else {
-                continue;
-            };
-            for (which, is_invalid, finding) in store.findings(now) {
-                let cause = if is_invalid {
-                    ProblemCause::CertificateInvalid
-                } else {
-                    ProblemCause::CertificateExpires
-                };
-                let subject = format!("{which} of listener {name}");
-                let text = format!("{subject} {finding}");
-                let advice = "replace the files; they are read again within seconds";
-                let problem = Problem::new(cause, Severity::error_if(is_invalid), text, advice);
-                found.push(problem.about([subject]));
+            if let Some(store) = &listener.store {
+                found.extend(certificate_problems(&format!("listener {name}"), store, now));
             }
-            for tidegate_tls::CasWithoutList { names, advice } in store.cas_without_list() {
-                let text = format!("listener {name} has no revocation list of {names}");
-                let advice = format!("no certificate from there counts as revoked; {advice}");
-                let problem = Problem::new(ProblemCause::CrlMissing, Severity::Warn, text, &advice);
-                found.push(problem.about([format!("{names} of listener {name}")]));
-            }
-            if store.mistake_count() > 0 {
-                let text = format!("changed certificate files of listener {name} cannot be used");
-                let advice =
-                    "the former ones stay in use; `tidegate reload --check` names the errors";
-                found.push(refused(text, advice));
-            }
+        }
+        if let Some(tls) = &self.active_config.borrow().config.admin.tls {
+            found.extend(certificate_problems("the admin API", &tls.store, now));
         }
         found
     }
+}
+
+fn refused(text: String, advice: &str) -> Problem {
+    Problem::new(ProblemCause::FilesRefused, Severity::Warn, text.clone(), advice).about([text])
+}
+
+/// `now`: in seconds since the epoch.
+fn certificate_problems(whose: &str, store: &tidegate_tls::Store, now: i64) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for (which, is_invalid, finding) in store.findings(now) {
+        let cause = if is_invalid {
+            ProblemCause::CertificateInvalid
+        } else {
+            ProblemCause::CertificateExpires
+        };
+        let subject = format!("{which} of {whose}");
+        let text = format!("{subject} {finding}");
+        let advice = "replace the files; they are read again within seconds";
+        let problem = Problem::new(cause, Severity::error_if(is_invalid), text, advice);
+        found.push(problem.about([subject]));
+    }
+    for tidegate_tls::CasWithoutList { names, advice } in store.cas_without_list() {
+        let text = format!("{whose} has no revocation list of {names}");
+        let advice = format!("no certificate from there counts as revoked; {advice}");
+        let problem = Problem::new(ProblemCause::CrlMissing, Severity::Warn, text, &advice);
+        found.push(problem.about([format!("{names} of {whose}")]));
+    }
+    if store.mistake_count() > 0 {
+        let text = format!("changed certificate files of {whose} cannot be used");
+        let advice = "the former ones stay in use; `tidegate reload --check` names the errors";
+        found.push(refused(text, advice));
+    }
+    found
 }
 
 fn fault_problem(whose: &str, fault: FileFault) -> Problem {

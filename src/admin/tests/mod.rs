@@ -438,8 +438,11 @@ struct TestServer {
 fn start_server(token: Option<&str>, change: impl FnOnce(&mut AdminLimits)) -> TestServer {
     let token = token
         .map(|token| AdminToken { file: "token".into(), secret: Secret::new(token.to_owned()) });
-    let settings =
-        AdminSettings { bind: SocketAddr::from(([127, 0, 0, 1], 0)), token, write_token: None };
+    let settings = AdminSettings {
+        bind: SocketAddr::from(([127, 0, 0, 1], 0)),
+        token,
+        ..AdminSettings::default()
+    };
     let listener = bind(&settings).unwrap();
     let addr = listener.local_addr().unwrap();
     let metrics = Metrics::new("0.1.0", "0123456789ab", "lb-1");

@@ -16,6 +16,10 @@ use time::OffsetDateTime;
 
 pub(super) const VALID_DAYS: u32 = 90;
 
+/// The admin API keeps its certificate when the clients get a real one. Apple's systems refuse more
+/// than 825 days, including the day by which a certificate is dated back.
+pub(super) const ADMIN_VALID_DAYS: u32 = 820;
+
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// All in PEM. The keys are P-256.
@@ -28,13 +32,27 @@ pub(super) struct TrialCertificate {
 impl TrialCertificate {
     /// `names`: DNS names and IP addresses. `now`: since the Unix epoch.
     pub(super) fn new(names: Vec<String>, now: Duration) -> Result<Self, rcgen::Error> {
-        let mut authority = parameters("tidegate test CA", Vec::new(), now)?;
+        Self::named("tidegate test", names, now, VALID_DAYS)
+    }
+
+    /// Like [`Self::new`], for the admin API.
+    pub(super) fn for_admin(names: Vec<String>, now: Duration) -> Result<Self, rcgen::Error> {
+        Self::named("tidegate admin", names, now, ADMIN_VALID_DAYS)
+    }
+
+    fn named(
+        common_name: &str,
+        names: Vec<String>,
+        now: Duration,
+        days: u32,
+    ) -> Result<Self, rcgen::Error> {
+        let mut authority = parameters(&format!("{common_name} CA"), Vec::new(), now, days)?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let authority_key = new_key()?;
         let authority_pem = authority.self_signed(&authority_key)?.pem();
 
-        let mut server = parameters("tidegate test", names, now)?;
+        let mut server = parameters(common_name, names, now, days)?;
         // Strict verification, the default of Python 3.13, needs the key identifiers. Apple's needs
         // the extended usage.
         server.is_ca = IsCa::ExplicitNoCa;
@@ -63,6 +81,7 @@ fn parameters(
     common_name: &str,
     names: Vec<String>,
     now: Duration,
+    days: u32,
 ) -> Result<CertificateParams, rcgen::Error> {
     let mut parameters = CertificateParams::new(names)?;
     parameters.distinguished_name = DistinguishedName::new();
@@ -70,7 +89,7 @@ fn parameters(
     let now = OffsetDateTime::UNIX_EPOCH + now;
     // The clock of a client may be behind.
     parameters.not_before = now - DAY;
-    parameters.not_after = now + DAY * VALID_DAYS;
+    parameters.not_after = now + DAY * days;
     Ok(parameters)
 }
 

@@ -133,6 +133,11 @@ fn head(plan: &TierPlan, instance: &PlannedInstance, instance_keys: &str) -> Str
     let name = instance.name.as_ref().map(|name| format!("name = \"{name}\"\n"));
     let name = name.unwrap_or_default();
     let socket = instance.socket();
+    let admin_tls = if plan.has_admin_tls() {
+        "tls = { cert = \"admin.crt\", key = \"admin.key\" }\n"
+    } else {
+        ""
+    };
     // An instance that is alone needs the table, too: after an upgrade, commands reach the old
     // process through it.
     let others = plan.instances.iter().filter(|other| other.host != instance.host);
@@ -146,7 +151,7 @@ fn head(plan: &TierPlan, instance: &PlannedInstance, instance_keys: &str) -> Str
 bind = "{admin}"
 token_file = "read.token" # only reads: for Prometheus
 write_token_file = "admin.token"
-
+{admin_tls}
 [cluster]
 bind = "{gossip}"
 seeds = {seeds}

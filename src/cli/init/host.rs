@@ -33,6 +33,12 @@ impl HostAddress {
         matches!(self, Self::Ip(ip) if ip.is_loopback())
     }
 
+    /// Whether only a private network can reach the host at this address. A name may have any
+    /// address.
+    pub(super) const fn is_private(&self) -> bool {
+        matches!(self, Self::Ip(ip) if ip.is_loopback() || is_private(*ip))
+    }
+
     pub(super) const fn is_ipv6(&self) -> bool {
         matches!(self, Self::Ip(IpAddr::V6(_)))
     }
@@ -71,6 +77,16 @@ impl FromStr for HostAddress {
             return Err(HostAddressError::Unreachable);
         }
         Ok(Self::Ip(ip))
+    }
+}
+
+pub(super) const fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        // The last is the shared address space of RFC 6598, which overlay networks use.
+        IpAddr::V4(ip) => {
+            ip.is_private() || ip.is_link_local() || matches!(ip.octets(), [100, 64..128, ..])
+        }
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
     }
 }
 

@@ -80,6 +80,7 @@ pub(super) fn init(args: &InitArgs) -> Result<(), CliError> {
     }
     let plan = plan(args, &[])?;
     let mut files = secrets(args)?;
+    files.extend(admin_certificate(&plan)?);
     files.extend(plan.instances.iter().map(|instance| {
         let text = configuration::text(&plan, instance, &args.brokers, args.emqx);
         NewFile::public(&instance.file(), text)
@@ -95,6 +96,7 @@ fn init_from(args: &InitArgs) -> Result<(), CliError> {
     let source = ImportedSource::read(&args.from, &args.tier, args.port_offset, args.emqx)?;
     let plan = plan(args, &source.ports())?;
     let mut files = secrets(args)?;
+    files.extend(admin_certificate(&plan)?);
     let summary = source.add_files(&plan, &mut files);
     let warnings = check(args, &plan, &files)?;
     write(args, &plan, &files, Some(&summary))?;
@@ -165,6 +167,24 @@ fn init_secrets(args: &InitArgs) -> Result<(), CliError> {
         print_line(&format!("Written to {shown}: {names}"))?;
     }
     Ok(())
+}
+
+/// The files of `admin.tls`, if the tier needs it.
+fn admin_certificate(plan: &TierPlan) -> anyhow::Result<Vec<NewFile>> {
+    if !plan.has_admin_tls() {
+        return Ok(Vec::new());
+    }
+    let hosts = plan.instances.iter().map(|instance| instance.host.to_string());
+    // For a tunnel.
+    let names = hosts.chain([HostAddress::LOOPBACK.to_string(), "localhost".to_owned()]);
+    let TrialCertificate { authority, certificate, key } =
+        TrialCertificate::for_admin(names.collect(), clock::wall_time())
+            .context("cannot make a certificate")?;
+    Ok(vec![
+        NewFile::secret("admin.key", key),
+        NewFile::public("admin.crt", certificate),
+        NewFile::public("admin-ca.crt", authority),
+    ])
 }
 
 fn secrets(args: &InitArgs) -> anyhow::Result<Vec<NewFile>> {

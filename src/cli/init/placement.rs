@@ -4,7 +4,7 @@
 //! host. If the source has several, they keep networks apart, so only one of them moves there. The
 //! listeners of an inner network must not appear at the address of all clients.
 
-use super::host::HostAddress;
+use super::host::{HostAddress, is_private};
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -90,9 +90,7 @@ pub(super) fn place(
         let mut rivals = specific.filter(|other| **other != ip && !ip.is_unspecified());
         rivals.any(|other| reach(*other) == reach(ip) || is_instance(*other))
     };
-    let is_tier_private = tier
-        .iter()
-        .all(|host| matches!(host, HostAddress::Ip(ip) if ip.is_loopback() || is_private(*ip)));
+    let is_tier_private = tier.iter().all(HostAddress::is_private);
     let mut order: Vec<_> = binds.iter().zip(&mut placements).collect();
     order.sort_by_key(|(bind, _)| !has_family(bind.ip()));
     let mut ports = HashSet::new();
@@ -126,16 +124,6 @@ pub(super) fn keeps_host(
     is_own: impl Fn(IpAddr) -> bool,
 ) -> bool {
     matches!(tier, [HostAddress::Ip(ip)] if known.contains(ip) && is_own(*ip))
-}
-
-const fn is_private(ip: IpAddr) -> bool {
-    match ip {
-        // The last is the shared address space of RFC 6598, which overlay networks use.
-        IpAddr::V4(ip) => {
-            ip.is_private() || ip.is_link_local() || matches!(ip.octets(), [100, 64..128, ..])
-        }
-        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
-    }
 }
 
 #[cfg(test)]

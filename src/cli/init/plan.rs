@@ -133,6 +133,11 @@ impl TierPlan {
         Ok(Self { instances, ports, port_offset })
     }
 
+    /// Whether the admin API gets TLS, because its token might cross a public network.
+    pub(super) fn has_admin_tls(&self) -> bool {
+        !self.instances.iter().all(|instance| instance.host.is_private())
+    }
+
     /// The port that the instances have unless it is taken.
     pub(super) const fn preferred_port(&self, purpose: PortUse) -> u16 {
         purpose.default_port() + self.port_offset

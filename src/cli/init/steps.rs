@@ -1,7 +1,7 @@
 //! What `init` prints: the commands for each host, the ports and the DNS records. Each command can
 //! be pasted into a shell.
 
-use super::certificate::VALID_DAYS;
+use super::certificate::{ADMIN_VALID_DAYS, VALID_DAYS};
 use super::host::HostAddress;
 use super::imported::ImportSummary;
 use super::plan::{self, PlannedInstance, PortUse, TierPlan};
@@ -105,6 +105,13 @@ fn written(plan: &TierPlan, folder: &FolderNames, imported: Option<&ImportSummar
         Some(_) => "and its CA, which no imported listener uses",
         None => "and the CA that clients verify it with",
     };
+    if plan.has_admin_tls() {
+        write!(
+            out,
+            "\n  admin.key, admin.crt, admin-ca.crt: TLS for the admin port, for {ADMIN_VALID_DAYS} days, because its address may be public"
+        )
+        .ok();
+    }
     format!(
         "{out}\n  gossip.keys, admin.token, read.token, server.key: secrets, which only you can read\n  \
          server.crt, ca.crt: a test certificate for {VALID_DAYS} days, {certificate}\n"
@@ -185,13 +192,22 @@ fn first_client(plan: &TierPlan, FolderNames { here, .. }: &FolderNames) -> Stri
 
 fn first_look(plan: &TierPlan, FolderNames { here, absolute, .. }: &FolderNames) -> String {
     let first = &plan.instances[0];
-    let url = format!("http://{}", plan.address(first, PortUse::Admin));
+    let scheme = if plan.has_admin_tls() { "https" } else { "http" };
+    let url = format!("{scheme}://{}", plan.address(first, PortUse::Admin));
     let quote = if first.host.is_ipv6() { "'" } else { "" };
-    format!(
+    let ca_file =
+        plan.has_admin_tls().then(|| format!(" TIDEGATE_CA_FILE={absolute}/admin-ca.crt"));
+    let ca_file = ca_file.unwrap_or_default();
+    let mut out = format!(
         "Open the status page at {url}/ with the token in {here}/admin.token, or use commands:\n  \
-         export TIDEGATE_ADMIN={quote}{url}{quote} TIDEGATE_TOKEN_FILE={absolute}/admin.token\n  tidegate top\n\
+         export TIDEGATE_ADMIN={quote}{url}{quote} TIDEGATE_TOKEN_FILE={absolute}/admin.token{ca_file}\n  tidegate top\n\
          Give Prometheus the token in {here}/read.token, which cannot change anything.\n"
-    )
+    );
+    if plan.has_admin_tls() {
+        writeln!(out, "Browsers and Prometheus verify the instances with {here}/admin-ca.crt.")
+            .ok();
+    }
+    out
 }
 
 fn ports(plan: &TierPlan, imported: Option<&ImportSummary>) -> String {
@@ -210,6 +226,9 @@ fn ports(plan: &TierPlan, imported: Option<&ImportSummary>) -> String {
             PortUse::Mqtt | PortUse::Tls if imported.is_some() => continue,
             PortUse::Mqtt => "tcp  MQTT, from clients",
             PortUse::Tls => "tcp  MQTT with TLS, from clients",
+            PortUse::Admin if plan.has_admin_tls() => {
+                "tcp  status page, commands and metrics, with TLS"
+            }
             PortUse::Admin => "tcp  status page, commands and metrics; no TLS, so keep it private",
             PortUse::Gossip => "udp  gossip, only between the instances",
         };

@@ -1,4 +1,4 @@
-//! `listeners.tls`: certificates, keys, and what a handshake may negotiate.
+//! `listeners.tls` and `admin.tls`: certificates, keys, and what a handshake may negotiate.
 
 use super::ConfigValue;
 use super::parse;
@@ -7,15 +7,17 @@ use crate::config::key::{
     KeyDefault, KeyReader, TEXT, ValueForm, ValueType, file, integer, list, one_or_more, path,
     size, word,
 };
+use crate::config::settings::AdminTls;
 use crate::config::table::ConfigTable;
 use crate::config::value::unknown_word;
 use rustls::CipherSuite;
 use serde_json::Value as Json;
 use std::path::PathBuf;
+use std::sync::Arc;
 use tidegate_relay::listener::ListenerProtocol;
 use tidegate_tls::{
     self as tls, CipherOrder, ClientAuth, ClientSettings, CrlExpired, GROUPS, MinVersion,
-    OnRevoked, PairSettings, ServerSettings, TicketKeys, TlsFinding, TlsReport,
+    OnRevoked, PairSettings, ServerSettings, Store, TicketKeys, TlsFinding, TlsReport,
 };
 
 /// Longest protocol name of ALPN (RFC 7301 §3.1).
@@ -96,6 +98,25 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
     };
     check_files(table, &settings);
     has_pair.then_some(settings)
+}
+
+/// Reads `admin.tls`, and the files that it names. `None`: mistakes have been reported.
+pub(super) fn admin(table: &ConfigTable<'_>) -> Option<AdminTls> {
+    let texts = [
+        "PEM file with the certificate of the admin API, followed by its intermediates. It needs the names or addresses by which commands, \
+         browsers and Prometheus reach this instance.",
+        "PEM file with the private key of cert, without a passphrase. It can be the same file as cert.",
+    ];
+    let settings = ServerSettings::for_https(pair(table, true, KeyDefault::Required, texts)?);
+    check_files(table, &settings);
+    let store = Store::load("admin.tls", &settings, &files(table.context().env()));
+    let store = store.map_err(|error| {
+        // The files may have changed since they were checked.
+        if table.context().mistake_count() == 0 {
+            table.mistake("cert", error);
+        }
+    });
+    Some(AdminTls { settings: Arc::new(settings), store: Arc::new(store.ok()?) })
 }
 
 /// `min_version` and `ciphers`, which need a cipher suite for it.

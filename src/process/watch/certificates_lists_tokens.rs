@@ -8,7 +8,7 @@
 use super::settled::FileState;
 use super::token;
 use crate::admin::SharedSettings;
-use crate::config::{AdminSettings, AdminToken, Environment as _, System, files};
+use crate::config::{AdminSettings, AdminTls, AdminToken, Environment as _, System, files};
 use crate::process::listener_set::log_certificates;
 use crate::running::listeners::ListenerTable;
 use crate::running::pools::RunningPool;
@@ -107,6 +107,9 @@ impl FileOwner {
                     );
                 }
             }
+        }
+        if let Some(AdminTls { settings, store }) = admin.tls.clone() {
+            all.insert("admin.tls".to_owned(), Self::Listener(store, settings));
         }
         let mut admin = admin.clone();
         for (whose, field) in TOKENS {

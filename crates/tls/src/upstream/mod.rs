@@ -139,6 +139,11 @@ impl OutboundTls {
         (self.current.load().for_broker(broker), name)
     }
 
+    /// The configuration for a server that is no broker of a pool, whose name the caller gives.
+    pub fn client_config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.current.load().config)
+    }
+
     /// Begins a handshake with this broker.
     pub fn begin(&self, broker: SocketAddr) -> Result<TlsState, TlsError> {
         let (config, name) = self.towards(broker);
