@@ -206,7 +206,7 @@ def configuration(where, text, tidegate, is_ipv6=False):
         paths = {"/etc/tidegate/secrets": "s", "/etc/tidegate/emqx": "s", "/etc/tidegate/tls": "t", "/run/secrets": "s"}
         for path, there in paths.items():
             text = text.replace(path, str(folder / there))
-        text = text.replace("/etc/tidegate/clients/devices.crt", str(ROOT / "tests/fixtures/tls/two-cas.crt"))
+        text = text.replace("/etc/tidegate/clients/devices.crt", str(ROOT / "tests/fixtures/tls/clients.crt"))
         text = text.replace("/etc/tidegate/clients/devices.crl", str(ROOT / "tests/fixtures/tls/clients.crl"))
         for there in ("s", "t"):
             (folder / there).mkdir()

@@ -58,6 +58,10 @@ impl Instance {
         let handover = service::handover_path(&config.instance).filter(|_| handles_signals);
         let found = OldProcess::find(handover.as_deref(), &config.instance.name, VERSION)?;
         let (old_process, mut inherited) = found.unzip();
+        let lockouts: Vec<_> = config.lockouts.iter().map(ToString::to_string).collect();
+        if old_process.is_some() && !lockouts.is_empty() {
+            return Err(StartError::Lockouts(lockouts));
+        }
         let inherited = inherited.get_or_insert_default();
         let store = FdStore::open(handles_signals, inherited);
         let prepared = listener_set::prepare(&[], config, worker_count, inherited);

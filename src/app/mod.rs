@@ -29,6 +29,9 @@ pub fn run(loaded: &LoadedConfig, path: PathBuf, handlers: SignalHandlers) -> an
         line();
     }
     reload::log_warnings(&loaded.warnings);
+    for lockout in &loaded.config.lockouts {
+        tracing::error!(error = %lockout, "configuration error that keeps some clients out");
+    }
     let signals = Signals::Handle { path, digest: loaded.digest, handlers };
     let instance = match Instance::start(&loaded.config, signals) {
         Err(StartError::Stopped) => {

@@ -17,6 +17,9 @@ pub enum StartError {
     /// The takeover from a running instance failed.
     #[error(transparent)]
     Handover(#[from] HandoverError),
+    /// A takeover would lock out clients that the running instance serves.
+    #[error("{}\nnothing was taken over, and the running instance goes on", .0.join("\n"))]
+    Lockouts(Vec<String>),
     /// SIGTERM or SIGINT arrived during a takeover. The running instance continues.
     #[error("stopped by a signal")]
     Stopped,

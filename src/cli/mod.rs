@@ -35,7 +35,7 @@ pub use import::{Conversion, convert};
 
 use crate::app;
 use crate::config::memory_source::MemoryObstacle;
-use crate::config::{self, LoadedConfig, System};
+use crate::config::{self, ConfigErrors, Environment, LoadedConfig, System};
 use crate::process::{self, Host};
 use crate::release;
 use anyhow::Context as _;
@@ -191,10 +191,12 @@ impl ConfigArgs {
     }
 }
 
+type ConfigReader = fn(&Path, &dyn Environment) -> Result<LoadedConfig, ConfigErrors>;
+
 impl FileArgs {
-    fn load(self) -> Result<(PathBuf, LoadedConfig), CliError> {
+    fn load(self, read: ConfigReader) -> Result<(PathBuf, LoadedConfig), CliError> {
         let path = self.file.unwrap_or_else(|| self.config.path());
-        let errors = match config::load_with(&path, &System) {
+        let errors = match read(&path, &System) {
             Ok(loaded) => return Ok((path, loaded)),
             Err(errors) => errors,
         };
@@ -287,8 +289,13 @@ fn execute(command: Command, admin: &remote::AdminArgs) -> Result<(), CliError> 
         Command::Run(args) => {
             let handlers =
                 process::SignalHandlers::install().context("cannot listen for signals")?;
-            let (path, loaded) = args.load()?;
-            Ok(app::run(&loaded, path, handlers)?)
+            let (path, loaded) = args.load(config::load_for_start)?;
+            app::run(&loaded, path, handlers).map_err(|error| match error.downcast_ref() {
+                Some(refusal @ app::StartError::Lockouts(_)) => {
+                    CliError::Refused(vec![refusal.to_string()])
+                }
+                _ => error.into(),
+            })
         }
         Command::Check(args) => check(args, admin),
         Command::Import(args) => import::import(&args),
@@ -332,7 +339,7 @@ impl RemoteCommand {
 
 /// Prints warnings to stderr; notes and the result go to stdout.
 fn check(args: CheckArgs, admin: &remote::AdminArgs) -> Result<(), CliError> {
-    let (path, loaded) = args.file.load()?;
+    let (path, loaded) = args.file.load(config::load_with)?;
     for warning in &loaded.warnings {
         eprint_line(&format!("warning: {warning}"));
     }

@@ -33,6 +33,7 @@ struct Diagnostics {
     /// The mistakes about missing keys: the index in `mistakes`, and the keys of which one is
     /// required.
     missing: Vec<(usize, Vec<String>)>,
+    lockouts: Vec<ConfigError>,
     warnings: Vec<ConfigError>,
     notes: Vec<ConfigError>,
     /// Evaluated at the end, when the keys of every table are known.
@@ -54,6 +55,8 @@ struct UnknownKey {
 pub(super) struct Findings {
     /// In the order of the lines.
     pub(super) mistakes: Vec<ConfigError>,
+    /// In the order of the keys.
+    pub(super) lockouts: Vec<ConfigError>,
     /// In the order of the lines.
     pub(super) warnings: Vec<ConfigError>,
     /// In the order of the lines.
@@ -172,6 +175,13 @@ impl<'a> ConfigContext<'a> {
         self.mistake_at(path, message);
     }
 
+    /// Records an error that a cold start survives: see [`super::Config::lockouts`]. Located like
+    /// [`Self::mistake_at`].
+    pub(super) fn lockout_at(&self, path: &str, message: impl fmt::Display) {
+        let lockout = self.diagnostic(self.line_of(path), path, message);
+        self.diagnostics.borrow_mut().lockouts.push(lockout);
+    }
+
     /// Records a warning: the key works but is probably not intended. Located like
     /// [`Self::mistake_at`].
     pub(super) fn warning_at(&self, path: &str, message: impl fmt::Display) {
@@ -262,6 +272,7 @@ impl<'a> ConfigContext<'a> {
         diagnostics.notes.order_by_key(|note| note.line);
         Findings {
             mistakes: diagnostics.mistakes,
+            lockouts: diagnostics.lockouts,
             warnings: diagnostics.warnings,
             notes: diagnostics.notes,
             known: diagnostics.known,

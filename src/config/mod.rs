@@ -81,6 +81,18 @@ pub fn load(path: &Path) -> Result<Config, ConfigErrors> {
 /// # Errors
 /// Every mistake of the file, not only the first.
 pub fn load_with(path: &Path, env: &dyn Environment) -> Result<LoadedConfig, ConfigErrors> {
+    let loaded = load_for_start(path, env)?;
+    if loaded.config.lockouts.is_empty() {
+        return Ok(loaded);
+    }
+    Err(ConfigErrors { file: path.to_owned(), mistakes: loaded.config.lockouts })
+}
+
+/// Like [`load_with`], but leaves the [`Config::lockouts`] to the caller.
+///
+/// # Errors
+/// Every mistake of the file, not only the first.
+pub fn load_for_start(path: &Path, env: &dyn Environment) -> Result<LoadedConfig, ConfigErrors> {
     let failed = |line, message: String| {
         let (file, key) = (path.to_owned(), String::new());
         ConfigErrors {
@@ -129,12 +141,13 @@ fn parse(path: &Path, text: &str, env: &dyn Environment) -> Result<LoadedConfig,
     }
     let is_complete = others.is_empty();
     let config = is_complete.then(|| ConfigTable::root(&context, Some(&entries)));
-    let Findings { mistakes, warnings, notes, known } = context.finish();
+    let Findings { mistakes, lockouts, warnings, notes, known } = context.finish();
     match config {
         Some(config) if mistakes.is_empty() => {
+            let config = Config { lockouts, ..config };
             Ok(LoadedConfig { config, warnings, notes, known_keys: known, digest: 0 })
         }
-        _ => Err(ConfigErrors { file: path.to_owned(), mistakes }),
+        _ => Err(ConfigErrors { file: path.to_owned(), mistakes: [mistakes, lockouts].concat() }),
     }
 }
 

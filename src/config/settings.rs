@@ -1,5 +1,6 @@
 //! The whole configuration after validation: the modules' own settings side by side.
 
+use super::error::ConfigError;
 use super::secrecy::without_queries;
 use hickory_proto::rr::Name;
 use serde_json::Value;
@@ -48,6 +49,10 @@ pub struct Config {
     pub listeners: Vec<listener::Settings>,
     /// `[pools]`, sorted by name, at least one.
     pub pools: Vec<PoolConfig>,
+    /// Errors that keep only some clients out. They fail `check`, a reload and an upgrade, after
+    /// which the running instance goes on. A cold start has no such instance, and serves the other
+    /// clients. Empty unless the file was read by [`super::load_for_start`].
+    pub lockouts: Vec<ConfigError>,
     /// The effective values of all other tables, as the API shows it: see
     /// [`Config::redacted_json`].
     pub shown: Value,

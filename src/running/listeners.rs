@@ -9,7 +9,7 @@ use std::time::Instant;
 use tidegate_relay::listener::{AccessList, Settings};
 use tidegate_runtime::clock::now;
 use tidegate_tier::members::access_control::{AccessDigest, ListenerAccessControl};
-use tidegate_tls::{ClientSettings, OnRevoked, ServerSettings, Store};
+use tidegate_tls::{ClientSettings, ServerSettings, Store};
 use tidegate_wire::network::Network;
 use tokio::sync::watch;
 
@@ -34,7 +34,7 @@ impl ActiveListener {
         if let (Some(store), Some(settings)) = (&self.store, &self.settings.tls) {
             match self.heir(store, [namesake, next], before) {
                 Some(heir) if !Arc::ptr_eq(heir, store) => store.pass_on(Arc::clone(heir)),
-                None if settings.clients.on_revoked == OnRevoked::Close => {
+                None if settings.clients.closes_revoked() => {
                     tls = Some((Arc::downgrade(store), Arc::new(settings.clone())));
                 }
                 _ => {}

@@ -71,9 +71,8 @@ impl Environment for FakeEnvironment {
         match &self.content {
             Some(content) if is_config => Ok(content.clone()),
             None if is_config => std::fs::read(path),
-            _ if name.ends_with("clients.crt") || name == "brokers.crt" => {
-                std::fs::read(Path::new(TLS).join("two-cas.crt"))
-            }
+            _ if name.ends_with("clients.crt") => std::fs::read(Path::new(TLS).join("clients.crt")),
+            _ if name == "brokers.crt" => std::fs::read(Path::new(TLS).join("two-cas.crt")),
             _ if name == "clients.crl" => std::fs::read(Path::new(TLS).join(name)),
             _ if name.starts_with("server.")
                 || name.starts_with("other.")

@@ -77,7 +77,8 @@ const USUAL: [(&str, &str); 19] = [
 
 /// Tables and keys that need another setting first, so that the reference shows them commented out,
 /// defaults included.
-const CONDITIONAL: [&str; 7] = [
+const CONDITIONAL: [&str; 8] = [
+    "listeners.tls.on_revoked",
     "listeners.ws",
     "pools.NAME.ws",
     "pools.NAME.health.port",

@@ -42,11 +42,7 @@ impl Environment for Host {
                 return Ok([read("other.crt")?, read("other.key")?].concat());
             }
             Some("pem") => "combined.pem",
-            // One CA, as there is one list in clients.crl.
-            Some("crt") if is_authority => {
-                let both = std::fs::read_to_string(Path::new(TLS).join("two-cas.crt"))?;
-                return Ok(both.split_inclusive("END CERTIFICATE-----\n").next().unwrap().into());
-            }
+            Some("crt") if is_authority => "clients.crt",
             Some("crt") => "server.crt",
             Some("key") if !name.ends_with(".pem.key") => "server.key",
             Some("crl") => "clients.crl",

@@ -1,7 +1,8 @@
 //! Throwing a connected device out, and keeping it out: by its address and by its certificate.
 
 use crate::cluster::Tier;
-use crate::running::{RunningBinary, free_port};
+use crate::init::outcome;
+use crate::running::{BINARY, RunningBinary, free_port};
 use crate::support::certs::{Authority, Identity};
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
@@ -9,6 +10,7 @@ use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::process::Command;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const LISTS: &str = "allow_file = 'allow'\ndeny_file = 'deny'";
@@ -209,7 +211,7 @@ async fn a_ban_is_in_force_for_the_first_client_of_a_new_process() {
 }
 
 #[tokio::test]
-async fn a_lost_revocation_list_stays_in_force_and_is_still_a_problem_after_an_upgrade() {
+async fn a_lost_revocation_list_stays_in_force_and_refuses_an_upgrade() {
     let site = Site::start(&[MTLS]).await;
     site.revoke(&[7]);
     site.run("reload").await;
@@ -219,9 +221,31 @@ async fn a_lost_revocation_list_stays_in_force_and_is_still_a_problem_after_an_u
     assert!(!site.tier.output(0, &["reload"]).await.status.success());
     assert!(login(&site.device(0, 7), "stolen").await.is_none());
     site.write("ca", &format!("{}{}", site.root.cert_pem, site.issuing.cert_pem));
-    let _new = site.upgrade().await;
-    site.wait_problem("has no revocation list of CN=issuing", true).await;
+    let file = site.tier.folder().path().join("lb-0.toml");
+    for command in ["check", "run"] {
+        let (code, _, errors) = outcome(Command::new(BINARY).arg(command).arg(&file));
+        assert!(code == Some(64) && errors.contains("no list of CN=issuing"), "{errors}");
+    }
     assert!(login(&site.device(0, 8), "good").await.is_some());
+}
+
+#[tokio::test]
+async fn a_cold_start_without_the_list_of_a_ca_refuses_only_its_devices() {
+    let mut site = Site::start(&[]).await;
+    site.write("ca", &format!("{}{}", site.root.cert_pem, site.issuing.cert_pem));
+    site.write("crl", &site.root.revocation_list(&[]));
+    site.tier.spawn(0, |text| {
+        *text = text.replace("protocol", &format!("name = 'devices'\n{MTLS}\nprotocol"));
+    });
+    site.tier.wait_members(0, 1).await;
+    site.tier.wait_eligible(0, 1).await;
+    site.wait_problem("has no revocation list of CN=issuing", true).await;
+    let of_root = site.root.client_config_with(&site.root.client("device"));
+    assert!(login(&Dialer::tls(site.tier.mqtt(0), "localhost", of_root), "good").await.is_some());
+    assert!(login(&site.device(0, 7), "unknown").await.is_none());
+    site.revoke(&[]);
+    site.wait_problem("has no revocation list", false).await;
+    assert!(login(&site.device(0, 7), "known").await.is_some());
 }
 
 #[tokio::test]
@@ -232,7 +256,8 @@ async fn members_shows_an_instance_that_lets_other_clients_in() {
         let key = "listeners_fingerprint";
         wait::for_watched_file(what, members, |all| (all[0][key] != all[1][key]) == differs).await;
     };
-    site.write("own.crl", &site.issuing.revocation_list(&[]));
+    let of_root = site.root.revocation_list(&[]);
+    site.write("own.crl", &(of_root.clone() + &site.issuing.revocation_list(&[])));
     for (from, to, differs) in [
         ("protocol", "deny_file = 'deny'\nprotocol", true),
         ("deny_file = 'deny'", "only_file = 'deny'", true),
@@ -244,7 +269,7 @@ async fn members_shows_an_instance_that_lets_other_clients_in() {
         site.run("reload").await;
         wait_differs(to, differs).await;
     }
-    site.write("own.crl", &site.issuing.revocation_list(&[7]));
+    site.write("own.crl", &(of_root + &site.issuing.revocation_list(&[7])));
     wait_differs("a list on one host", true).await;
     assert!(site.run("members").await.contains("LISTENERS"));
 }
@@ -298,13 +323,10 @@ async fn kick_closes_and_warns_if_a_file_is_damaged_or_may_be_cut_off() {
     kicked.closed().await.unwrap();
 }
 
-fn closing() -> String {
-    MTLS.replace(" }", ", on_revoked = 'close' }")
-}
-
 #[tokio::test]
 async fn on_revoked_closes_connected_resumed_and_connecting_devices_and_no_others() {
-    let site = Site::start(&[&format!("{MTLS}\npreface_timeout = '1m'")]).await;
+    let keeping = MTLS.replace(" }", ", on_revoked = 'keep' }");
+    let site = Site::start(&[&format!("{keeping}\npreface_timeout = '1m'")]).await;
     let mut good = login(&site.device(0, 8), "good").await.unwrap();
     let mut stolen = Vec::new();
     for version in rustls::ALL_VERSIONS {
@@ -321,13 +343,13 @@ async fn on_revoked_closes_connected_resumed_and_connecting_devices_and_no_other
     site.revoke(&[7]);
     site.run("reload").await;
     for client in &mut stolen {
-        client.ping().await.expect("the default keeps it");
+        client.ping().await.expect("it is kept");
     }
     connecting.write_all(&Connect::new(Version::V311, "late").bytes()).await.unwrap();
     assert_eq!(connecting.read(&mut [0; 4]).await.unwrap_or(0), 0, "it got a CONNACK");
     drop(connecting);
     site.wait_revoked("late").await;
-    site.edit(MTLS, &closing());
+    site.edit(&keeping, MTLS);
     site.run("reload").await;
     for client in &mut stolen {
         client.closed().await.unwrap();
@@ -339,7 +361,7 @@ async fn on_revoked_closes_connected_resumed_and_connecting_devices_and_no_other
 #[tokio::test]
 async fn on_revoked_reaches_removed_listeners_and_the_old_process_without_a_command() {
     let play = async |change: &str| {
-        let site = Site::start(&[&closing()]).await;
+        let site = Site::start(&[MTLS]).await;
         let mut good = login(&site.device(0, 8), "good").await.unwrap();
         let mut stolen = login(&site.device(0, 7), "stolen").await.unwrap();
         let mut new_process = None;
@@ -389,7 +411,7 @@ impl Site {
     async fn reload_with(&self, first: &str, listeners: &ListenerPorts) {
         let tables = listeners.iter().map(|(name, port)| {
             let public = "tls = { cert = 'server', key = 'server' }".to_owned();
-            let tls = if *name == PUBLIC_LISTENER { public } else { closing() };
+            let tls = if *name == PUBLIC_LISTENER { public } else { MTLS.to_owned() };
             format!("[[listeners]]\nname = '{name}'\nbind = '{port}'\n{tls}\n")
         });
         self.write("lb-0.toml", &[first.to_owned(), tables.collect()].concat());
@@ -510,7 +532,7 @@ async fn ban_says_when_it_shortens_a_ban() {
 
 #[tokio::test]
 async fn on_revoked_closes_a_device_that_still_waits_for_its_broker() {
-    let site = Site::start(&[&format!("{}\njoin_timeout = '1m'", closing())]).await;
+    let site = Site::start(&[&format!("{MTLS}\njoin_timeout = '1m'")]).await;
     site.broker.set(Script::Mute);
     let mut waiting = site.device(0, 7).open().await.unwrap();
     waiting.write_all(&Connect::new(Version::V311, "waiting").bytes()).await.unwrap();

@@ -3,7 +3,6 @@
 use crate::ciphers::{self, CipherChoice, TLS13_SUITES};
 use crate::ledger::Line;
 use crate::note::NoteLevel;
-use crate::sources::FileAccess;
 use crate::value::{TomlTable, TomlValue};
 
 /// Key exchange groups: the name in OpenSSL, and the name in tidegate.
@@ -119,24 +118,8 @@ pub(crate) fn groups(tls: &mut TomlTable, (line, list): LineValue<'_>) {
     }
 }
 
-/// Sets `crl`; `client_ca` must be set before. OpenSSL refuses a client unless each CA on its path
-/// has a valid list, but tidegate accepts the clients of a CA without one. So the listener is
-/// closed unless the file has as many lists as there are CAs.
-pub(crate) fn revocation(tls: &mut TomlTable, (line, path): LineValue<'_>, files: &dyn FileAccess) {
-    let count = |path: &str, label: &str| Some(files.read(path).ok()?.matches(label).count());
-    let authorities = tls.get("client_ca").and_then(TomlValue::text);
-    let authorities = authorities.and_then(|path| count(path, "BEGIN CERTIFICATE"));
-    match authorities.zip(count(path, "BEGIN X509 CRL")) {
-        // All lists belong to the listed CAs, so OpenSSL refused any client that sent an
-        // intermediate of its own. tidegate has to do the same.
-        Some((authorities, lists)) if authorities == lists => {
-            tls.set("client_intermediates_max", 0);
-        }
-        _ => {
-            let text = "cannot be read, or does not have one list for each CA in client_ca; clients of a CA without a list were refused, and tidegate would serve them";
-            line.note(NoteLevel::Closes, path, text);
-        }
-    }
+/// Sets `crl`. OpenSSL refuses a client unless each CA on its path has a list that is still valid.
+pub(crate) fn revocation(tls: &mut TomlTable, path: &str) {
     tls.set("crl", path);
     tls.set("crl_expired", "refuse");
 }

@@ -65,8 +65,8 @@ pub enum CloseReason {
     #[strum(message = "disconnected by an operator")]
     #[strum(props(remedy = "nothing"))]
     Kicked,
-    /// A revocation list revoked the client's certificate or its CA during its login, or later with
-    /// `tls.on_revoked = "close"`. Its further attempts end as `tls_failed`.
+    /// A revocation list revoked the client's certificate or its CA during its login or later. Its
+    /// further attempts end as `tls_failed`.
     #[strum(message = "its certificate was revoked")]
     #[strum(props(remedy = "Give the device a new certificate if it should get in again."))]
     Revoked,

@@ -1,12 +1,13 @@
 //! Generated lives of CAs, played against a store and compared with a model.
 //!
 //! Each step is an event at a CA. Its two files then reach the instance in either order, and the
-//! instance notices each of them by its watch, a reload or a restart. Four invariants hold:
+//! instance notices each of them by its watch, a reload or a restart. Five invariants hold:
 //!
 //! 1. A device that a list in the files revokes is out, or `check` or a problem says why not.
 //! 2. A reload is only refused if accepting it could let in a device that was out.
 //! 3. No device gets back in because the list of its CA has vanished from the file.
-//! 4. A device of a trusted CA that nobody has revoked gets in.
+//! 4. A device of a trusted CA that nobody has revoked gets in, unless a list is missing.
+//! 5. Unless `crl_missing` accepts that, no device gets in without a list of its CA.
 //!
 //! Revocation fails at such events rather than with ordinary lists. After a change of its rules,
 //! play more lives: `PROPTEST_CASES=2000 cargo test -p tidegate-tls ca_life`. `tests/it/lockout.rs`
@@ -14,7 +15,7 @@
 
 use super::*;
 use crate::testing::{Ca, CrlOptions, IN_2027, MemoryFolder, pair, params, with_client_ca};
-use crate::{ClientAuth, OnRevoked};
+use crate::{ClientAuth, CrlMissing, OnRevoked};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use rcgen::{BasicConstraints, IsCa};
@@ -302,12 +303,13 @@ fn now() -> SystemTime {
 }
 
 impl Instance {
-    fn start(pki: &Pki) -> Self {
+    fn start(pki: &Pki, crl_missing: CrlMissing) -> Self {
         let mut folder = MemoryFolder::with(&pair());
         folder.write("ca.crt", &pki.cas[0].ca.pem());
         folder.write("ca.crl", &pki.cas[0].list);
         let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
         settings.clients.crl = vec!["ca.crl".into()];
+        settings.clients.crl_missing = crl_missing;
         settings.clients.on_revoked = OnRevoked::Close;
         let store = Arc::new(Store::load("devices", &settings, &folder.files()).unwrap());
         Self {
@@ -340,7 +342,8 @@ impl Instance {
     fn notice(&mut self, notice: Notice, pki: &Pki) {
         let check = check_listener(&self.settings, &self.folder.files(), now());
         // Reloads and starts run `check` first, and the watch goes on without them.
-        let notice = if check.mistakes.is_empty() { notice } else { Notice::Watch };
+        let passes = check.lockouts.is_empty() || notice == Notice::Restart;
+        let notice = if check.mistakes.is_empty() && passes { notice } else { Notice::Watch };
         let problems = if notice == Notice::Watch {
             self.watch()
         } else if let Err(refusal) = self.load(notice) {
@@ -419,7 +422,7 @@ impl Instance {
         assert!(mistakes.is_empty() || may_refuse, "refused in vain: {mistakes:?}");
     }
 
-    /// Invariants 1, 3 and 4.
+    /// Invariants 1, 3, 4 and 5.
     fn try_device(
         &mut self,
         pki: &Pki,
@@ -443,6 +446,17 @@ impl Instance {
         let connected = self.first_store.latest();
         let recheck = connected.clients.recheck.as_ref();
         let is_closed = recheck.is_some_and(|recheck| recheck.revokes(&chain, at));
+        if self.settings.clients.crl_missing == CrlMissing::Refuse {
+            // With a problem, the lists in force are not those of the file.
+            assert!(
+                !gets_in || has_problem || self.lists.contains_key(&ca),
+                "{device:?} has no list"
+            );
+            let may_lack_list = has_problem || pki.path(ca).any(|up| !self.lists.contains_key(&up));
+            if may_lack_list && !gets_in && !is_closed {
+                return;
+            }
+        }
         assert_eq!(is_closed, !gets_in, "the connection of {device:?}");
         let targets: Vec<_> = pki.path(ca).map(Target::Ca).chain([device]).collect();
         if !gets_in {
@@ -477,10 +491,10 @@ impl Instance {
     }
 }
 
-fn live(style: ListStyle, steps: &[Step]) {
+fn live(style: ListStyle, crl_missing: CrlMissing, steps: &[Step]) {
     let mut pki = Pki::default();
     pki.add("root 0.".to_owned(), None, true, style);
-    let mut instance = Instance::start(&pki);
+    let mut instance = Instance::start(&pki, crl_missing);
     for step in steps {
         pki.play(step);
         let [first, second] = step.notices;
@@ -515,6 +529,7 @@ proptest! {
     fn revocation_holds_or_is_explained_through_the_life_of_a_ca(
         steps in prop::collection::vec(step(), 1..13),
     ) {
-        live(steps[0].style, &steps);
+        live(steps[0].style, CrlMissing::Refuse, &steps);
+        live(steps[0].style, CrlMissing::Accept, &steps);
     }
 }

@@ -6,7 +6,7 @@ use super::clients::authorities::CaFile;
 use super::clients::revocation::Revocation;
 use super::clients::trust::ClientTrust;
 use super::files::report::TlsReport;
-use super::settings::{ClientAuth, ClientSettings, CrlExpired, OnRevoked};
+use super::settings::{ClientAuth, ClientSettings, CrlExpired, CrlMissing, OnRevoked};
 use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use std::path::Path;
@@ -26,6 +26,7 @@ pub fn client_verifier(
         intermediates_max: None,
         crl: Vec::new(),
         crl_expired: CrlExpired::Accept,
+        crl_missing: CrlMissing::Refuse,
         on_revoked: OnRevoked::Keep,
     };
     let mut report = TlsReport::default();

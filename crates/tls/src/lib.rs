@@ -58,8 +58,8 @@ pub use files::report::{TlsFinding, TlsReport};
 pub use fuzzing::client_verifier;
 pub use policy::{GROUPS, ciphers};
 pub use settings::{
-    CipherOrder, ClientAuth, ClientSettings, CrlExpired, MinVersion, OnRevoked, PairSettings,
-    ServerSettings, TicketKeys,
+    CipherOrder, ClientAuth, ClientSettings, CrlExpired, CrlMissing, MinVersion, OnRevoked,
+    PairSettings, ServerSettings, TicketKeys,
 };
 pub use store::{
     IdentityRenewal, IdentitySummary, PreparedIdentity, Store, TlsCollector, check_listener,

@@ -12,7 +12,7 @@ pub struct ServerSettings {
     pub pairs: Vec<PairSettings>,
     /// `cert_dir`: a folder of certificates with their keys.
     pub cert_dir: Option<PathBuf>,
-    /// `client_ca`, `client_auth`, `crl`, `crl_expired`, `on_revoked`.
+    /// `client_ca`, `client_auth`, `crl`, `crl_expired`, `crl_missing`, `on_revoked`.
     pub clients: ClientSettings,
     /// `min_version`: "1.2" (default) or "1.3".
     pub min_version: MinVersion,
@@ -49,6 +49,7 @@ impl ServerSettings {
                 intermediates_max: None,
                 crl: Vec::new(),
                 crl_expired: CrlExpired::Accept,
+                crl_missing: CrlMissing::Refuse,
                 on_revoked: OnRevoked::Keep,
             },
             min_version: MinVersion::Tls12,
@@ -104,8 +105,32 @@ pub struct ClientSettings {
     pub crl: Vec<PathBuf>,
     /// `crl_expired`: whether clients are accepted when a list has expired.
     pub crl_expired: CrlExpired,
+    /// `crl_missing`: whether clients are accepted when a CA on their path has no list.
+    pub crl_missing: CrlMissing,
     /// `on_revoked`: what happens to a connected client when its certificate is revoked.
     pub on_revoked: OnRevoked,
+}
+
+impl ClientSettings {
+    /// Whether each CA on a client's path needs a revocation list.
+    pub(crate) fn demands_lists(&self) -> bool {
+        !self.crl.is_empty() && self.crl_missing == CrlMissing::Refuse
+    }
+
+    /// Whether a revocation list can close connected clients.
+    pub fn closes_revoked(&self) -> bool {
+        !self.crl.is_empty() && self.on_revoked == OnRevoked::Close
+    }
+}
+
+/// `listeners.tls.crl_missing`
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CrlMissing {
+    /// The clients of a CA without a list are refused, because any of them may be revoked (RFC 5280
+    /// §6.3.3).
+    Refuse,
+    /// A CA without a list counts as having revoked nothing.
+    Accept,
 }
 
 /// `listeners.tls.on_revoked`

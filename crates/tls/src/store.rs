@@ -150,7 +150,7 @@ impl Store {
         IdentityRenewal {
             prepared: identity.map(|identity| PreparedIdentity { identity, digests }),
             mistakes: report.mistakes,
-            warnings: report.warnings,
+            warnings: [report.lockouts, report.warnings].concat(),
         }
     }
 
@@ -232,7 +232,7 @@ impl Store {
         findings.collect()
     }
 
-    /// The CAs that have no revocation list while others have one.
+    /// The CAs whose clients are refused because they have no revocation list.
     pub fn cas_without_list(&self) -> Vec<CasWithoutList> {
         let trusts = &self.current.load().clients.trusts;
         trusts.iter().flat_map(|(_, trust)| trust.cas_without_list.clone()).collect()

@@ -337,6 +337,8 @@ pub(super) fn settings() -> ServerSettings {
             intermediates_max: None,
             crl: Vec::new(),
             crl_expired: CrlExpired::Accept,
+            // Most tests are about one list, and give the other CAs none.
+            crl_missing: crate::CrlMissing::Accept,
             on_revoked: OnRevoked::Keep,
         },
         min_version: MinVersion::Tls12,

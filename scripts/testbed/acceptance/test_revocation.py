@@ -1,4 +1,4 @@
-"""With on_revoked = "close", a long revocation list throws its devices out of a tier, and harms no other device."""
+"""A long revocation list throws its devices out of a tier, and harms no other device."""
 
 import asyncio
 import contextlib
@@ -20,7 +20,7 @@ log.access = "errors"
 [[listeners]]
 name = "devices"
 bind = "$host:8883"
-tls = {{ cert = "listener.pem", key = "listener.key", client_ca = "ca.pem", crl = "ca.crl", on_revoked = "close" }}
+tls = {{ cert = "listener.pem", key = "listener.key", client_ca = "ca.pem", crl = "ca.crl" }}
 [pools.emqx]
 endpoints = ["{A}:1883", "{B}:1883", "{C}:1883"]
 """

@@ -259,8 +259,8 @@ fn certificate_problems(whose: &str, store: &tidegate_tls::Store, now: i64) -> V
     }
     for tidegate_tls::CasWithoutList { names, advice } in store.cas_without_list() {
         let text = format!("{whose} has no revocation list of {names}");
-        let advice = format!("no certificate from there counts as revoked; {advice}");
-        let problem = Problem::new(ProblemCause::CrlMissing, Severity::Warn, text, &advice);
+        let advice = format!("all clients from there are refused; {advice}");
+        let problem = Problem::new(ProblemCause::CrlMissing, Severity::Error, text, &advice);
         found.push(problem.about([format!("{names} of {whose}")]));
     }
     if store.mistake_count() > 0 {

@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tidegate_relay::listener::ListenerProtocol;
 use tidegate_tls::{
-    self as tls, CipherOrder, ClientAuth, ClientSettings, CrlExpired, GROUPS, MinVersion,
-    OnRevoked, PairSettings, ServerSettings, Store, TicketKeys, TlsFinding, TlsReport,
+    self as tls, CipherOrder, ClientAuth, ClientSettings, CrlExpired, CrlMissing, GROUPS,
+    MinVersion, OnRevoked, PairSettings, ServerSettings, Store, TicketKeys, TlsFinding, TlsReport,
 };
 
 /// Longest protocol name of ALPN (RFC 7301 §3.1).
@@ -235,7 +235,8 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
     let crl = table.key(
         "crl",
         one_or_more(path(parse::readable_crl)).or_empty("\"clients.crl\""),
-        "PEM file, or an array of them, with revocation lists for client certificates (docs/access-control.md). Default: none.",
+        "PEM file, or an array of them, with revocation lists for client certificates (docs/access-control.md). Each CA needs one. \
+         Default: none.",
     );
     let crl_expired = table.key(
         "crl_expired",
@@ -244,6 +245,7 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
         "What happens when a list in crl has expired. \"accept\": it is still used, so that a late CA locks no clients out. \"refuse\": \
          all clients that it applies to are refused.",
     );
+    let crl_missing = crl_missing(table);
     let on_revoked = on_revoked(table);
     table.show_default("client_auth", "required");
     let has_ca = table.has("client_ca") || more.iter().any(|pair| pair.client_ca.is_some());
@@ -267,17 +269,28 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
     }
     let (auth, intermediates_max) =
         (auth.unwrap_or(ClientAuth::Required), intermediates_max(table));
-    ClientSettings { ca, auth, intermediates_max, crl, crl_expired, on_revoked }
+    ClientSettings { ca, auth, intermediates_max, crl, crl_expired, crl_missing, on_revoked }
+}
+
+fn crl_missing(table: &ConfigTable<'_>) -> CrlMissing {
+    table.key(
+        "crl_missing",
+        word(&[("refuse", CrlMissing::Refuse), ("accept", CrlMissing::Accept)])
+            .or(CrlMissing::Refuse),
+        "What happens with crl when a CA in a client's chain has no list. \"refuse\": the client is refused, because it may be revoked. \
+         \"accept\": that CA counts as having revoked nothing. Set it for a CA that publishes no list; a lost list then lets its revoked \
+         clients in after a restart.",
+    )
 }
 
 fn on_revoked(table: &ConfigTable<'_>) -> OnRevoked {
     let on_revoked = table.key(
         "on_revoked",
-        word(&[("keep", OnRevoked::Keep), ("close", OnRevoked::Close)]).or(OnRevoked::Keep),
+        word(&[("keep", OnRevoked::Keep), ("close", OnRevoked::Close)]).or(OnRevoked::Close),
         "What happens to a connected client when a list in crl revokes its certificate or its CA. \"keep\": it stays connected, and is \
          refused at its next handshake. \"close\": its connection is closed within seconds, and its will is published.",
     );
-    if on_revoked == OnRevoked::Close && !table.has("crl") {
+    if on_revoked == OnRevoked::Close && table.has("on_revoked") && !table.has("crl") {
         table.warning("on_revoked", "has no effect without a revocation list; write crl");
     }
     on_revoked
@@ -318,6 +331,9 @@ pub(super) fn record_findings(table: &ConfigTable<'_>, report: &TlsReport) {
     let is_readable = |finding: &&TlsFinding| !finding.path.as_os_str().is_empty();
     for mistake in report.mistakes.iter().filter(is_readable) {
         table.mistake(&mistake.key, mistake);
+    }
+    for lockout in report.lockouts.iter().filter(is_readable) {
+        table.context().lockout_at(&table.path_of(&lockout.key), lockout);
     }
     for warning in report.warnings.iter().filter(is_readable) {
         table.warning(&warning.key, warning);

@@ -195,6 +195,7 @@ impl Reloader {
             drain: _,
             name_server: _,
             shown: _,
+            lockouts: _,
             instance:
                 InstanceSettings {
                     watch_files: _,

@@ -153,6 +153,15 @@ fn revocation(site: &Site) -> Vec<Restriction> {
             .refuses(holder(site, &issuing.numbered_client("a", 7)), FAILED)
             .refuses(holder(site, &ca.intermediate("revoked", 2).client("a")), FAILED)
             .admits(holder(site, &issuing.numbered_client("a", 2))),
+        Restriction::new(TLS, &format!("{CLIENT_CA}\ntls.crl = 'root.crl'"))
+            .refuses(holder(site, &issuing.numbered_client("a", 8)), FAILED)
+            .admits(holder(site, &ca.numbered_client("a", 8))),
+        Restriction::new(
+            TLS,
+            &format!("{CLIENT_CA}\ntls.crl = 'root.crl'\ntls.crl_missing = 'accept'"),
+        )
+        .refuses(holder(site, &ca.numbered_client("a", 2)), FAILED)
+        .admits(holder(site, &issuing.numbered_client("a", 8))),
         Restriction::new(TLS, &format!("{strict}\ntls.crl = 'expired.crl'"))
             .refuses(holder(site, &ca.numbered_client("a", 8)), FAILED),
         Restriction::new(

@@ -44,7 +44,7 @@ pub(super) fn set<'a>(
 ) {
     let mut tls = TomlTable::default();
     certificate(&mut tls, ledger, own, global, files);
-    client_auth(&mut tls, own, global, files);
+    client_auth(&mut tls, own, global);
     // The parameters of `bind` come last, so that they prevail.
     let mut all = Parameters::default();
     for line in ledger.all(&["ssl-default-bind-options"]) {
@@ -265,12 +265,7 @@ fn crt_list(list: &Parameter<'_>, bind: &Parameters<'_>, files: &dyn FileAccess)
     acl::entries(&text).map(entry).collect()
 }
 
-fn client_auth(
-    tls: &mut TomlTable,
-    parameters: &Parameters<'_>,
-    global: &Global<'_>,
-    files: &dyn FileAccess,
-) {
+fn client_auth(tls: &mut TomlTable, parameters: &Parameters<'_>, global: &Global<'_>) {
     let Some(verify) = parameters.last_of(&["verify"]).filter(|verify| verify.value != "none")
     else {
         return parameters.ignore("ca-file ca-verify-file crl-file ca-ignore-err crt-ignore-err");
@@ -290,8 +285,8 @@ fn client_auth(
     if verify.value == "optional" {
         tls.set("client_auth", "optional");
     }
-    if let Some((line, path)) = parameters.setting("crl-file") {
-        certificates::revocation(tls, (line, &global.authority(path)), files);
+    if let Some((_, path)) = parameters.setting("crl-file") {
+        certificates::revocation(tls, &global.authority(path));
     }
     let text = "tidegate refuses all clients whose certificate cannot be verified";
     parameters.report("ca-ignore-err crt-ignore-err", NoteLevel::Closes, text);

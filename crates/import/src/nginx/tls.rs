@@ -35,7 +35,7 @@ pub(super) fn settings<'a>(
             "this server has no ssl_certificate with a fixed path; write cert and key, or cert_dir",
         );
     }
-    client_auth(&mut tls, ledger, definitions, files);
+    client_auth(&mut tls, ledger, definitions);
     let protocols = ledger.last("ssl_protocols");
     let has = |name| protocols.is_some_and(|line| scope::parameter(line, name).is_some());
     let default_has_tls13 = default_has_tls13(ledger, files);
@@ -110,12 +110,7 @@ fn certificate(tls: &mut TomlTable, ledger: &WordLedger<'_>, definitions: &Defin
     tls.append("certificates", pairs.map(Into::into).collect());
 }
 
-fn client_auth(
-    tls: &mut TomlTable,
-    ledger: &WordLedger<'_>,
-    definitions: &Definitions<'_>,
-    files: &dyn FileAccess,
-) {
+fn client_auth(tls: &mut TomlTable, ledger: &WordLedger<'_>, definitions: &Definitions<'_>) {
     let verify = ledger.last("ssl_verify_client");
     let Some(verify) = verify.filter(|line| line.value() != "off") else {
         let names = "ssl_client_certificate ssl_crl ssl_trusted_certificate ssl_verify_depth";
@@ -151,7 +146,7 @@ fn client_auth(
         .and_then(|line| line.word(1).parse::<u64>().ok().inspect(|_| line.carry(0..2)));
     // 1 is the default of NGINX, and 6 that of tidegate.
     tls.set_some("client_intermediates_max", Some(depth.unwrap_or(1)).filter(|depth| *depth < 6));
-    if let Some((line, list)) = path("ssl_crl") {
-        certificates::revocation(tls, (line, &list), files);
+    if let Some((_, list)) = path("ssl_crl") {
+        certificates::revocation(tls, &list);
     }
 }

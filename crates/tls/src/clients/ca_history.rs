@@ -57,24 +57,20 @@ impl CaHistory {
 }
 
 impl CaChange<'_> {
-    /// Whether the clients of the list's CA can get in after the change. `anchors`: the keys in
-    /// `client_ca` below which clients have sent that CA.
-    pub(super) fn access(&self, list: &Crl, anchors: &BTreeSet<Vec<u8>>) -> CaAccess {
-        let mut anchors_access = anchors.iter().map(|key| self.access_of(key, &mut Vec::new()));
-        let is_still_sent = anchors_access.any(|access| access != CaAccess::Closed);
-        let by_anchors = if is_still_sent { CaAccess::Possible } else { CaAccess::Closed };
+    /// Whether the clients of the list's CA can get in after the change.
+    pub(super) fn access(&self, list: &Crl) -> CaAccess {
         let Some(key) = self.signer_of(list) else {
+            // The list's CA is unknown, so it may be below any CA that stays in `client_ca`.
             let has_former_ca =
                 self.before.listed.iter().any(|ca| self.after.lists(&ca.public_key));
-            // The list's CA is unknown, so it may be below any CA that stays in `client_ca`. That
-            // clients have sent it below one root does not rule out a certificate from another.
-            return if has_former_ca { CaAccess::Possible } else { by_anchors };
+            return if has_former_ca { CaAccess::Possible } else { CaAccess::Closed };
         };
         match self.access_of(key, &mut Vec::new()) {
-            // The operator has removed the CA together with its list, so that is no accident. The
-            // list is only still needed if clients have sent this CA below one that stays.
-            CaAccess::Possible if self.before.lists(key) && !self.after.lists(key) => by_anchors,
-            access => access.max(by_anchors),
+            // The operator has removed the CA together with its list, so that is no accident.
+            CaAccess::Possible if self.before.lists(key) && !self.after.lists(key) => {
+                CaAccess::Closed
+            }
+            access => access,
         }
     }
 

@@ -1,45 +1,30 @@
-//! Notices when a CA is left without its revocation list, because its revoked clients would get in.
+//! Keeps the revocation list of a CA in force when it vanishes from the files, as after a failed
+//! download. Without it, all clients of that CA would be refused, or with `crl_missing = "accept"`
+//! the revoked ones would get in.
 //!
 //! Within a process, each list needs a successor, or it stays in force for as long as clients of
-//! its CA can get in. After a start there is nothing to compare with, so
-//! only the CAs of `client_ca` can be seen to lack a list.
+//! its CA can get in. After a start there is nothing to compare with.
 
 use super::ca_history::{CaAccess, CaChange, CaHistory};
 use super::crl::{Crl, CrlContext};
 use super::revocation::Revocation;
 use crate::files::report::{FileReport, TlsReport};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Which CAs of a listener have revocation lists.
 #[derive(Debug, Default)]
 pub(crate) struct ListCoverage {
-    expected: Vec<ExpectedList>,
+    /// The lists in force. When the files are read again, they must still have each of them, or a
+    /// list that replaces it.
+    expected: Vec<Arc<Crl>>,
     cas: CaHistory,
     /// The files lack a list that is still in force.
     pub(crate) has_lost_list: bool,
 }
 
-/// A revocation list that is in force. When the files are read again, they must still have it, or a
-/// list that replaces it.
-#[derive(Debug)]
-struct ExpectedList {
-    list: Arc<Crl>,
-    /// The keys in `client_ca` below which clients sent this list's CA while earlier lists of that
-    /// CA were in force.
-    earlier_anchors: BTreeSet<Vec<u8>>,
-}
-
-impl ExpectedList {
-    fn anchors(&self) -> BTreeSet<Vec<u8>> {
-        &self.earlier_anchors | &self.list.anchors()
-    }
-}
-
 impl ListCoverage {
     /// Compares the newly `read` lists with the former ones, and returns the new coverage. A former
-    /// list that is missing but still needed is reported as a mistake and added to `read`, so that
-    /// its revoked clients stay out.
+    /// list that is missing but still needed is reported as a mistake and added to `read`.
     pub(super) fn follow(
         &self,
         read: &mut Revocation,
@@ -51,34 +36,28 @@ impl ListCoverage {
         let change = CaChange { before: &self.cas, after: &cas, revocation: read, algorithms };
         // As a side effect, `is_lost` finds the signers of the new lists. `access` needs those to
         // see which CAs are revoked, so all results are collected first.
-        let missing = self.expected.iter().filter(|one| self.is_lost(&one.list, read, context));
+        let missing = self.expected.iter().filter(|one| self.is_lost(one, read, context));
         let mut lost = Vec::new();
         for former in missing.collect::<Vec<_>>() {
             // If the configuration names other files, the list was removed on purpose.
-            let is_named = context.settings.crl.contains(&former.list.path);
-            let access = change.access(&former.list, &former.anchors());
+            let is_named = context.settings.crl.contains(&former.path);
+            let access = change.access(former);
             if is_named && access != CaAccess::Closed {
-                report_lost(&former.list, access, report);
-                lost.push(&former.list);
+                report_lost(former, access, report);
+                lost.push(former);
             }
         }
         for list in &lost {
             read.keep(list);
         }
-        let expected = read.lists().iter().filter_map(|list| {
-            let predecessors = self.expected.iter().filter(|former| {
-                Arc::ptr_eq(list, &former.list) || list.is_by_ca_of(&former.list, algorithms)
-            });
-            let predecessors: Vec<_> = predecessors.collect();
-            // If lists were lost, the file may be a wrong one. A new list of an unknown CA in it is
-            // not expected again, or restoring the right file would count as a loss.
-            let is_stranger = predecessors.is_empty() && list.signer().is_none();
-            (lost.is_empty() || !is_stranger).then(|| ExpectedList {
-                list: Arc::clone(list),
-                earlier_anchors: predecessors.iter().flat_map(|one| one.anchors()).collect(),
-            })
+        // If lists were lost, the file may be a wrong one. A new list of an unknown CA in it is not
+        // expected again, or restoring the right file would count as a loss.
+        let expected = read.lists().iter().filter(|list| {
+            let has_predecessor = (self.expected.iter())
+                .any(|former| Arc::ptr_eq(list, former) || list.is_by_ca_of(former, algorithms));
+            lost.is_empty() || has_predecessor || list.signer().is_some()
         });
-        Self { expected: expected.collect(), cas, has_lost_list: !lost.is_empty() }
+        Self { expected: expected.cloned().collect(), cas, has_lost_list: !lost.is_empty() }
     }
 
     /// Whether `read` has no replacement for the `former` list. A CA may split its list by
@@ -91,7 +70,7 @@ impl ListCoverage {
             list.distribution_point.is_none()
                 || list.distribution_point == former.distribution_point
         });
-        let parts = self.expected.iter().map(|one| &one.list).filter(is_of_ca);
+        let parts = self.expected.iter().filter(is_of_ca);
         !is_replaced && successors.len() < parts.count()
     }
 }
@@ -230,43 +209,30 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_a_former_root_stays_if_clients_send_it_as_an_intermediate() {
+    fn the_devices_of_a_ca_that_has_left_with_its_list_stay_out_whatever_they_send() {
         let [old, next] = ["old", "next"].map(Ca::new);
         let crossed = old.certified("old", &next);
         let chain = |serial| [old.client(serial), crossed.der().clone()];
-        let mut fixture = Fixture::new(&[&old, &next], &[old.list(&[7]) + &next.list(&[])]);
+        let mut fixture = Fixture::demanding(&[&old, &next], &[old.list(&[7]) + &next.list(&[])]);
         replace_cas(&mut fixture, &[&next]);
         fixture.verify(&chain(8)).unwrap();
-        assert_eq!(replace_lists(&mut fixture, &next.list(&[])), 1);
+        fixture.verify(&chain(7)).unwrap_err();
+        assert_eq!(replace_lists(&mut fixture, &next.list(&[])), 0);
         fixture.verify(&chain(7)).unwrap_err();
     }
 
     #[test]
-    fn the_list_of_a_root_stays_if_a_client_has_sent_its_cross_certificate() {
-        let [old, next, forger] = ["old", "next", "next"].map(Ca::new);
-        for (signer, serial, lost) in [(&next, 8, 1), (&next, 7, 1), (&forger, 8, 0)] {
-            let crossed = old.certified("old", signer).der().clone();
-            let mut fixture = Fixture::new(&[&old, &next], &[old.list(&[7]) + &next.list(&[])]);
-            // The same certificate from a client of another CA must not hide it.
-            fixture.verify(&[next.client(8), crossed.clone()]).unwrap();
-            assert_eq!(fixture.verify(&[old.client(serial), crossed.clone()]).is_ok(), serial == 8);
-            replace_cas(&mut fixture, &[&next]);
-            assert_eq!(replace_lists(&mut fixture, &next.list(&[])), lost);
-            fixture.verify(&[old.client(7), crossed]).unwrap_err();
+    fn a_list_that_vanishes_from_a_running_listener_locks_no_device_out() {
+        let (root, issuing) = root_and_issuing();
+        for listed in [&[&root][..], &[&root, &issuing]] {
+            for left in [root.list(&[]), issuing.list(&[7]), String::new()] {
+                let mut fixture =
+                    Fixture::demanding(listed, &[root.list(&[]) + &issuing.list(&[7])]);
+                assert_eq!(replace_lists(&mut fixture, &left), 1);
+                fixture.verify(&issuing.chain(8)).unwrap();
+                fixture.verify(&issuing.chain(7)).unwrap_err();
+            }
         }
-    }
-
-    #[test]
-    fn the_list_of_a_listed_ca_stays_if_a_client_has_sent_its_way_to_a_root() {
-        let (root, upper) = root_and_issuing();
-        let lower = Ca::until(2040, "lower", Some((&upper, 1)));
-        let chain =
-            |serial| [&lower.chain(serial)[..], &[upper.certificate.der().clone()]].concat();
-        let mut fixture = Fixture::new(&[&root, &lower], &[root.list(&[]) + &lower.list(&[7])]);
-        fixture.verify(&chain(8)).unwrap();
-        fixture.folder.write("ca.crt", &root.pem());
-        assert_eq!(replace_lists(&mut fixture, &root.list(&[])), 1);
-        fixture.verify(&chain(7)).unwrap_err();
     }
 
     #[test]

@@ -11,11 +11,9 @@ use crate::files::facts::{CertificateFacts, key_id_of};
 use crate::files::report::FileReport;
 use crate::files::validity;
 use crate::settings::{ClientSettings, CrlExpired};
-use parking_lot::Mutex;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{SubjectPublicKeyInfoDer, TrustAnchor};
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -31,8 +29,6 @@ pub(crate) struct Crl {
     /// for it.
     pub(crate) is_reencoded: bool,
     signer: OnceLock<Vec<u8>>,
-    /// The keys in `client_ca` below which clients have sent the list's CA as an intermediate.
-    anchors: Mutex<BTreeSet<Vec<u8>>>,
 }
 
 impl Deref for Crl {
@@ -83,16 +79,6 @@ impl Crl {
     /// the CA's certificate.
     pub(crate) fn signer(&self) -> Option<&[u8]> {
         self.signer.get().map(Vec::as_slice)
-    }
-
-    /// The keys in `client_ca` below which clients have sent the list's CA as an intermediate.
-    pub(crate) fn anchors(&self) -> BTreeSet<Vec<u8>> {
-        self.anchors.lock().clone()
-    }
-
-    /// A client has sent the list's CA on a path that ends at this anchor.
-    pub(crate) fn record_anchor(&self, anchor: &TrustAnchor<'_>) {
-        self.anchors.lock().insert(spki_for_anchor(anchor).to_vec());
     }
 
     /// Whether one of the lists replaces the other. Never before both signers are known, because a
@@ -207,7 +193,6 @@ fn with_signer(
         line,
         is_reencoded: false,
         signer: OnceLock::new(),
-        anchors: Mutex::default(),
     };
     if let Some(signer) = signer(&list, context, file)? {
         let cas = context.authorities.iter().filter(|ca| ca.public_key == signer.public_key);

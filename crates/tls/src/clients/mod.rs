@@ -5,7 +5,7 @@ use super::files::TlsFiles;
 use super::files::facts::CertificateFacts;
 use super::files::report::TlsReport;
 use super::policy::TlsPolicy;
-use super::settings::{ClientAuth, ClientSettings, CrlExpired, OnRevoked, ServerSettings};
+use super::settings::{ClientAuth, ClientSettings, CrlExpired, CrlMissing, ServerSettings};
 use authorities::CaFile;
 use coverage::ListCoverage;
 use crl::CrlContext;
@@ -95,7 +95,7 @@ impl ClientVerification {
             let algorithms = policy.provider.signature_verification_algorithms;
             RevocationRecheck::new(&trusts, revocation.clone(), &settings.clients, algorithms)
         });
-        let closes_revoked = recheck.is_some() && settings.clients.on_revoked == OnRevoked::Close;
+        let closes_revoked = recheck.is_some() && settings.clients.closes_revoked();
         let digest = digest(&settings.clients, &trusts, &revocation);
         let names = names.into_iter().map(|own| own.map(Into::into));
         Some(Self {
@@ -151,10 +151,13 @@ fn digest(
         let issuer = xxh3_64(&list.issuer.canonical);
         parts.extend(list.serials().map(|serial| xxh3_64_with_seed(serial, issuer)));
     }
+    if !settings.crl.is_empty() && settings.crl_missing == CrlMissing::Accept {
+        parts.insert(xxh3_64(b"crl_missing"));
+    }
     let rules = [
         u8::from(settings.auth == ClientAuth::Optional),
         u8::from(settings.crl_expired == CrlExpired::Refuse),
-        u8::from(settings.on_revoked == OnRevoked::Close),
+        u8::from(settings.closes_revoked()),
         settings
             .intermediates_max
             .filter(|max| usize::from(*max) < INTERMEDIATES_MAX)
@@ -219,7 +222,6 @@ mod path_tests;
 mod recheck;
 pub(super) mod revocability;
 pub(super) mod revocation;
-mod seen_chains;
 pub(super) mod signed;
 #[cfg(test)]
 mod tests;

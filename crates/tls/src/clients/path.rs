@@ -8,7 +8,9 @@ use super::name_constraints;
 use crate::files::facts::CertificateFacts;
 use crate::files::validity::date;
 use crate::profile::{NotACa, Profile};
+use rustls::{CertificateError, OtherError};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Most certificates of `client_ca` that are checked for one path. CAs that have signed each other
 /// allow very many ways to a root.
@@ -22,6 +24,25 @@ pub(crate) struct PathRefusal {
     fault: Fault,
 }
 
+impl PathRefusal {
+    /// For a CA that the client has sent.
+    pub(super) fn sent_without_list(certificate: &[u8]) -> Self {
+        let facts = CertificateFacts::read(0, certificate.to_vec());
+        let holder = facts.map_or(Holder::Intermediate, |facts| Holder::Sent(facts.name));
+        Self { holder, fault: Fault::NoList }
+    }
+
+    pub(super) fn listed_without_list(ca: &CertificateFacts) -> Self {
+        Self { holder: Holder::Listed(ca.name.clone()), fault: Fault::NoList }
+    }
+}
+
+impl From<PathRefusal> for rustls::Error {
+    fn from(refusal: PathRefusal) -> Self {
+        CertificateError::Other(OtherError(Arc::new(refusal))).into()
+    }
+}
+
 /// The certificate that has a fault.
 #[derive(Clone, Debug, thiserror::Error)]
 enum Holder {
@@ -29,6 +50,8 @@ enum Holder {
     Client,
     #[error("an intermediate of the client")]
     Intermediate,
+    #[error("the client's intermediate {0}")]
+    Sent(String),
     #[error("{0} in client_ca")]
     Listed(String),
 }
@@ -63,6 +86,8 @@ pub(super) enum Fault {
     TooManyPaths,
     #[error("leads to its root only through a CA that it has signed itself")]
     Circle,
+    #[error("has no revocation list in crl; add one, an empty one if it has revoked nothing")]
+    NoList,
 }
 
 /// A certificate in `client_ca`.

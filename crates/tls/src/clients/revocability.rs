@@ -2,20 +2,22 @@
 //! would have no effect. Nothing here decides who gets in.
 
 use super::crl::Crl;
-use super::path::ListedCertificate;
+use super::path::{self, ListedCertificate};
 use super::revocation::Revocation;
 use crate::files::facts::CertificateFacts;
 use crate::files::report::{FileReport, shortened};
+use crate::profile::Profile;
+use crate::settings::CrlMissing;
 
 const ADD_LIST: &str = "add a list for each CA to crl, an empty one if it has revoked nothing";
 
 /// The advice for a CA that has no list, while another key of the same name has one. The usual
-/// advice, an empty list, would end the warning, but the clients of this key that the other list
+/// advice, an empty list, would end the message, but the clients of this key that the other list
 /// names would still get in.
 const SIGN_WITH_EACH_KEY: &str = "the list of another key of that name does not apply, so have each key sign a list of its own \
                                   revoked certificates, and add it to crl";
 
-/// CAs of `client_ca` that have no revocation list, while others have one.
+/// CAs of `client_ca` whose clients are refused, because they have no revocation list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CasWithoutList {
     /// Their names, for a message.
@@ -30,14 +32,15 @@ pub(super) fn report(
     listed: &[ListedCertificate],
     all: &[CertificateFacts],
     revocation: &Revocation,
+    crl_missing: CrlMissing,
     file: &mut FileReport<'_>,
 ) -> Vec<CasWithoutList> {
     if revocation.lists().is_empty() {
         return Vec::new();
     }
+    let missing = report_missing_lists(listed, revocation, crl_missing, file);
     let listed: Vec<_> = listed.iter().filter(|one| one.facts.may_sign().is_ok()).collect();
     let cas: Vec<_> = listed.iter().map(|one| &one.facts).collect();
-    let missing = report_missing_lists(&cas, revocation, file);
     let all: Vec<_> = all.iter().filter(|facts| facts.may_sign().is_ok()).collect();
     for one in &listed {
         report_lists(&one.facts, &all, revocation, file);
@@ -47,11 +50,23 @@ pub(super) fn report(
     missing
 }
 
+/// The CAs that can still vouch for a client. Those that have expired or sign only for servers sign
+/// no list either, and need none.
+fn in_service(listed: &[ListedCertificate], now: i64) -> Vec<&CertificateFacts> {
+    let signs_clients = |facts: &CertificateFacts| {
+        Profile::read(&facts.der).is_some_and(|profile| path::check_authority(&profile).is_ok())
+    };
+    let living = listed.iter().zip(path::ends(listed)).filter(|(_, end)| now <= *end);
+    living.map(|(one, _)| &one.facts).filter(|facts| signs_clients(facts)).collect()
+}
+
 fn report_missing_lists(
-    cas: &[&CertificateFacts],
+    listed: &[ListedCertificate],
     revocation: &Revocation,
+    crl_missing: CrlMissing,
     file: &mut FileReport<'_>,
 ) -> Vec<CasWithoutList> {
+    let cas = in_service(listed, revocation.read_at());
     let without = cas.iter().filter(|ca| revocation.signed_by(&ca.public_key).next().is_none());
     let (rekeyed, others): (Vec<&CertificateFacts>, _) = without.partition(|ca| {
         cas.iter().any(|other| is_other_key_of(other, ca))
@@ -59,14 +74,21 @@ fn report_missing_lists(
     });
     let mut missing = Vec::new();
     for (cas, advice) in [(others, ADD_LIST), (rekeyed, SIGN_WITH_EACH_KEY)] {
-        if let Some(first) = cas.first() {
-            let names = shortened(cas.iter().map(|ca| ca.name.clone()));
-            let message = format_args!(
-                "crl has no list of {names}, so no certificate from there counts as revoked; {advice}"
+        let Some(line) = cas.first().map(|first| Some(first.line)) else {
+            continue;
+        };
+        let names = shortened(cas.iter().map(|ca| ca.name.clone()));
+        let gap = format!("crl has no list of {names}");
+        if crl_missing == CrlMissing::Accept {
+            file.warning(
+                line,
+                format_args!("{gap}, so no certificate from there counts as revoked; {advice}"),
             );
-            file.warning(Some(first.line), message);
-            missing.push(CasWithoutList { names, advice });
+            continue;
         }
+        let remedy = format!("{advice}, or write crl_missing = \"accept\"");
+        file.lockout(line, format_args!("{gap}, so all clients from there are refused; {remedy}"));
+        missing.push(CasWithoutList { names, advice });
     }
     missing
 }

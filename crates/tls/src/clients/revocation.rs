@@ -97,6 +97,11 @@ impl Revocation {
         }
     }
 
+    /// When the lists were read, in seconds since the epoch.
+    pub(crate) const fn read_at(&self) -> i64 {
+        self.read_at
+    }
+
     pub(crate) fn lists(&self) -> &[Arc<Crl>] {
         &self.lists
     }
@@ -130,7 +135,7 @@ impl Revocation {
         Self { lists: valid.cloned().collect(), read_at: self.read_at }
     }
 
-    /// Checks the client's certificate and each of its intermediates.
+    /// Checks that no list revokes the client's certificate or one of its intermediates.
     pub(crate) fn check_path(
         &self,
         path: &VerifiedPath<'_>,
@@ -145,31 +150,11 @@ impl Revocation {
         self.check(certificate, || Issuer::listed(path.anchor()), rules, now)
     }
 
-    /// Records the anchor of a path with the lists of its intermediates, down to the first revoked
-    /// one. Those at the top for which `is_listed` holds are left out: `client_ca` shows their
-    /// issuers.
-    pub(crate) fn record_path(
-        &self,
-        path: &VerifiedPath<'_>,
-        is_listed: impl Fn(&[u8]) -> bool,
-        rules: &RevocationRules,
-        now: UnixTime,
-    ) {
-        let intermediates: Vec<_> = path.intermediate_certificates().collect();
-        let mut issuer = Issuer::listed(path.anchor());
-        let mut is_known = true;
-        for ca in intermediates.into_iter().rev() {
-            if self.check(ca, || issuer, rules, now) == Err(Error::CertRevoked) {
-                return;
-            }
-            issuer = Issuer::sent(ca);
-            is_known &= is_listed(&ca.der());
-            for list in self.lists.iter().filter(|_| !is_known) {
-                if list.applies_to(ca.subject(), &issuer, &rules.algorithms) == Ok(true) {
-                    list.record_anchor(path.anchor());
-                }
-            }
-        }
+    /// Whether the key of a CA that a client has sent has signed a list.
+    pub(crate) fn has_list_of(&self, ca: &Cert<'_>, rules: &RevocationRules) -> bool {
+        let issuer = Issuer::sent(ca);
+        let mut lists = self.lists.iter();
+        lists.any(|list| list.applies_to(ca.subject(), &issuer, &rules.algorithms) == Ok(true))
     }
 
     fn check<'a>(
@@ -183,7 +168,6 @@ impl Revocation {
             return Ok(());
         }
         let (name, issuer) = (certificate.issuer(), issuer());
-        // A CA without a list has revoked nothing.
         let mut lists = Vec::new();
         for list in &self.lists {
             if list.applies_to(name, &issuer, &rules.algorithms)? {

@@ -32,6 +32,14 @@ impl Fixture {
         fixture
     }
 
+    /// Like [`Self::new`], with the default of `crl_missing`.
+    pub(super) fn demanding(bundle: &[&Ca], lists: &[String]) -> Self {
+        let mut fixture = Self::new(bundle, lists);
+        fixture.settings.clients.crl_missing = CrlMissing::Refuse;
+        fixture.read();
+        fixture
+    }
+
     /// With this text as `client_ca`.
     pub(super) fn with_file(text: &str) -> Self {
         let mut fixture = Self::new(&[], &[]);
@@ -471,4 +479,56 @@ fn the_digest_covers_cas_and_revoked_clients_but_no_paths_orders_or_dates() {
     assert_ne!(digest(&[&a], &[a.list(&[7, 8])]), own);
     assert_ne!(digest(&[&a, &b], &[a.list(&[7]), b.list(&[])]), own);
     assert_ne!(digest(&[&a, &b], &[a.list(&[7]), b.list(&[8])]), own);
+}
+
+/// All combinations of listed CAs and of lists, for a device that sends both intermediates.
+#[test]
+fn a_client_needs_a_list_of_each_ca_on_its_path_and_check_names_the_listed_ones() {
+    let root = Ca::new("root");
+    let upper = Ca::until(2040, "upper", Some((&root, 1)));
+    let lower = Ca::until(2040, "lower", Some((&upper, 1)));
+    let cas = [("CN=root", &root), ("CN=upper", &upper), ("CN=lower", &lower)];
+    let chain = [&lower.chain(7)[..], &[upper.certificate.der().clone()]].concat();
+    for listed in 1..=3 {
+        for without in 0..=3 {
+            let others = cas.iter().enumerate().filter(|(at, _)| *at != without);
+            let lists: Vec<_> = others.map(|(_, (_, ca))| ca.list(&[])).collect();
+            let bundle: Vec<_> = cas[..listed].iter().map(|(_, ca)| *ca).collect();
+            Fixture::new(&bundle, &lists).verify(&chain).unwrap();
+            let fixture = Fixture::demanding(&bundle, &lists);
+            assert_eq!(fixture.report.lockouts.len(), usize::from(without < listed));
+            match cas.get(without) {
+                None => fixture.verify(&chain).unwrap(),
+                Some((name, _)) => {
+                    let refusal = fixture.verify(&chain).unwrap_err();
+                    assert!(refusal.contains(name) && refusal.contains("NoList"), "{refusal}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn pinned_devices_and_cas_without_clients_need_no_list() {
+    let root = Ca::new("root");
+    let retired = Ca::until(2020, "retired", None);
+    let revoked = Ca::until(2040, "revoked", Some((&root, 1)));
+    let key = rcgen::KeyPair::generate().unwrap();
+    let pinned = params("pinned").self_signed(&key).unwrap();
+    let mut fixture = Fixture::demanding(&[&root], &[root.list(&[1])]);
+    fixture
+        .folder
+        .write("ca.crt", &[root.pem(), retired.pem(), revoked.pem(), pinned.pem()].concat());
+    fixture.read();
+    assert_eq!(fixture.report.lockouts, []);
+    assert!(fixture.accepts(pinned.der()) && fixture.accepts(&root.client(2)));
+}
+
+#[test]
+fn no_session_of_a_ca_without_a_list_resumes_once_lists_are_demanded() {
+    let [a, b] = ["a", "b"].map(Ca::new);
+    let [lenient, demanding] = [Fixture::new, Fixture::demanding]
+        .map(|fixture| fixture(&[&a, &b], &[a.list(&[])]).clients.unwrap());
+    assert_ne!(lenient.trusts[0].1.fingerprint, demanding.trusts[0].1.fingerprint);
+    assert_ne!(lenient.digest, demanding.digest);
 }

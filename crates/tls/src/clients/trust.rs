@@ -76,8 +76,13 @@ impl ClientTrust {
             good_until: revocation.good_until().filter(|_| refuses),
             authorities: ends(&listed).into(),
         };
-        let cas_without_list =
-            revocability::report(&listed, &authorities, revocation, &mut ca.report(report));
+        let cas_without_list = revocability::report(
+            &listed,
+            &authorities,
+            revocation,
+            settings.crl_missing,
+            &mut ca.report(report),
+        );
         let verifier = ClientVerifier::new(listed, revocation.clone(), rules, settings);
         if verifier.root_hint_subjects().is_empty() && !trusted.is_empty() {
             let message = "the names of these CAs do not fit into the 64 KiB that TLS has for them, so none is sent; a client with several certificates may send the wrong one";
@@ -88,6 +93,7 @@ impl ClientTrust {
                 listener,
                 settings.auth,
                 settings.intermediates_max,
+                settings.demands_lists(),
                 &trusted,
                 revocation,
             ),
@@ -123,13 +129,14 @@ impl Fingerprint {
 
     /// For a listener that requests no certificates.
     pub(crate) fn of_listener(listener: &str) -> Self {
-        Self::of(listener, ClientAuth::Off, None, &[], &Revocation::default())
+        Self::of(listener, ClientAuth::Off, None, false, &[], &Revocation::default())
     }
 
     fn of(
         listener: &str,
         auth: ClientAuth,
         intermediates_max: Option<u8>,
+        demands_lists: bool,
         authorities: &[&CertificateFacts],
         revocation: &Revocation,
     ) -> Self {
@@ -155,6 +162,8 @@ impl Fingerprint {
         // valid.
         let limit = intermediates_max.as_ref().map(std::slice::from_ref);
         let parts = [listener.as_bytes(), auth].into_iter().chain(limit).chain(devices);
+        // A client that got in while its CA had no list must not resume where lists are demanded.
+        let parts = parts.chain(demands_lists.then_some(&b"each CA has a list"[..]));
         for part in parts.chain(authorities).chain(revocation.parts()) {
             // With its length, so that different parts cannot yield the same bytes.
             hash.update(&(part.len() as u64).to_be_bytes());

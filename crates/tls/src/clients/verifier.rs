@@ -1,7 +1,7 @@
 //! Verifies client certificates.
 //!
 //! webpki finds paths from the certificate to a CA and verifies them. Each path is then checked by
-//! the rules of `path`, and for revoked certificates. If one path fails, another may succeed, as
+//! the rules of `path`, for revoked certificates, and for CAs without a list. If one path fails, another may succeed, as
 //! after the renewal of a CA.
 //!
 //! rustls' own verifier does not expose the path, and without it two CAs of one name, and their
@@ -9,7 +9,6 @@
 
 use super::path::{self, ListedCertificate, PathRefusal};
 use super::revocation::{Revocation, RevocationRules, seconds};
-use super::seen_chains::SeenChains;
 use crate::anchors::{Anchors, PeerChain, with_readable_key};
 use crate::settings::{ClientAuth, ClientSettings};
 use rustls::client::danger::HandshakeSignatureValid;
@@ -20,7 +19,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, ExtendedKeyPurpose, OtherError,
     SignatureScheme,
 };
-use std::cell::{Cell, OnceCell};
+use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::iter::once;
 use std::sync::Arc;
@@ -47,7 +46,9 @@ pub(crate) struct ClientVerifier {
     devices: HashMap<Vec<u8>, usize>,
     names: Vec<DistinguishedName>,
     revocation: Revocation,
-    seen: SeenChains,
+    /// For each of `listed`, the position of a CA from there up to the root that has no revocation
+    /// list. `None`: no lists are demanded.
+    gaps: Option<Vec<Option<usize>>>,
     rules: RevocationRules,
     /// Clients without a certificate are accepted.
     is_optional: bool,
@@ -75,7 +76,7 @@ impl ClientVerifier {
         let devices = listed.iter().enumerate().filter(|(_, one)| one.is_self_signed);
         Self {
             devices: devices.map(|(at, one)| (one.facts.der.to_vec(), at)).collect(),
-            seen: SeenChains::new(&listed),
+            gaps: settings.demands_lists().then(|| gaps(&listed, &revocation)),
             names,
             anchors,
             listed,
@@ -131,25 +132,29 @@ impl ClientVerifier {
             }
             // The path that `check_path` refused had valid signatures, so it is the one that the
             // client meant. Its fault says more than webpki's error.
-            (Err(_), Some(refusal)) => {
-                Err(CertificateError::Other(OtherError(Arc::new(refusal))).into())
-            }
+            (Err(_), Some(refusal)) => Err(refusal.into()),
         }
     }
 
-    /// Records every path of a client with the lists of its intermediates, which have to stay for
-    /// as long as one of these paths is open.
-    fn record_paths(
+    /// Refuses a path with a CA that has no revocation list, if lists are demanded. A pinned
+    /// certificate is its own anchor, and no CA has signed it.
+    fn check_lists(
         &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) {
-        // Refusing each path has webpki go on to the next one.
-        drop(self.verify(end_entity, intermediates, now, &|path, _| {
-            self.revocation.record_path(path, |der| self.seen.is_listed(der), &self.rules, now);
-            Err(Error::UnknownIssuer)
-        }));
+        path: &VerifiedPath<'_>,
+        anchor: usize,
+        is_pinned: bool,
+    ) -> Result<(), PathRefusal> {
+        let Some(gaps) = &self.gaps else {
+            return Ok(());
+        };
+        let mut sent = path.intermediate_certificates();
+        if let Some(ca) = sent.find(|ca| !self.revocation.has_list_of(ca, &self.rules)) {
+            return Err(PathRefusal::sent_without_list(&ca.der()));
+        }
+        match gaps[anchor].filter(|_| !is_pinned) {
+            Some(at) => Err(PathRefusal::listed_without_list(&self.listed[at].facts)),
+            None => Ok(()),
+        }
     }
 
     /// Checks a path that webpki has verified. webpki's errors cannot hold a [`PathRefusal`], so
@@ -193,16 +198,19 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let has_lists = !self.revocation.lists().is_empty();
-        let is_new = Cell::new(false);
-        let verified = self.verify(end_entity, intermediates, now, &|path, _| {
-            is_new.set(is_new.get() || (has_lists && self.seen.is_new(path, intermediates)));
-            self.revocation.check_path(path, &self.rules, now)
+        let gap = OnceCell::new();
+        let verified = self.verify(end_entity, intermediates, now, &|path, anchor| {
+            self.revocation.check_path(path, &self.rules, now)?;
+            let is_pinned = self.listed[anchor].facts.der == *end_entity;
+            self.check_lists(path, anchor, is_pinned).map_err(|refusal| {
+                gap.get_or_init(|| refusal);
+                Error::UnknownRevocationStatus
+            })
         });
-        if is_new.get() {
-            self.record_paths(end_entity, intermediates, now);
+        match (verified, gap.into_inner()) {
+            (Err(error), Some(gap)) if error != CertificateError::Revoked.into() => Err(gap.into()),
+            (verified, _) => verified,
         }
-        verified
     }
 
     fn verify_tls12_signature(
@@ -226,6 +234,25 @@ impl ClientCertVerifier for ClientVerifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.rules.algorithms.supported_schemes()
     }
+}
+
+/// For each listed certificate, the position of a CA without a revocation list on its way to the
+/// root, beginning with itself. `None`: on one of its ways, each CA has a list.
+fn gaps(listed: &[ListedCertificate], revocation: &Revocation) -> Vec<Option<usize>> {
+    let has_list = |at: usize| revocation.signed_by(&listed[at].facts.public_key).next().is_some();
+    let mut gaps: Vec<_> = (0..listed.len()).map(|at| (!has_list(at)).then_some(at)).collect();
+    let below_others: Vec<_> =
+        (0..listed.len()).filter(|at| has_list(*at) && !path::is_top(listed, *at)).collect();
+    for at in &below_others {
+        gaps[*at] = listed[*at].issuers.first().copied();
+    }
+    // Each round carries the result at least one level down.
+    for _ in 0..below_others.len() {
+        for at in &below_others {
+            gaps[*at] = listed[*at].issuers.iter().map(|issuer| gaps[*issuer]).min().flatten();
+        }
+    }
+    gaps
 }
 
 /// Verifies a signature of the handshake. For that, webpki parses the certificate again.

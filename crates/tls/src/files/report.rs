@@ -25,6 +25,9 @@ pub struct TlsFinding {
 pub struct TlsReport {
     /// Why files cannot be used.
     pub mistakes: Vec<TlsFinding>,
+    /// Why some peers will be refused although the files can be used. A cold start goes on and
+    /// serves the others; wherever a running instance can stay as it is, these count as mistakes.
+    pub lockouts: Vec<TlsFinding>,
     /// What works but is probably not intended.
     pub warnings: Vec<TlsFinding>,
     /// What was read from each file.
@@ -78,6 +81,11 @@ impl FileReport<'_> {
         let finding = self.finding(line, message);
         push(&mut self.report.mistakes, finding);
         None
+    }
+
+    pub(crate) fn lockout(&mut self, line: Option<usize>, message: impl fmt::Display) {
+        let finding = self.finding(line, message);
+        push(&mut self.report.lockouts, finding);
     }
 
     pub(crate) fn warning(&mut self, line: Option<usize>, message: impl fmt::Display) {
