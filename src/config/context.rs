@@ -12,6 +12,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use tidegate_relay::listener::ListKind;
 use tidegate_tier::sort::SharedSort as _;
+use tidegate_tls::ServedName;
 
 /// The state while one file is read.
 pub(super) struct ConfigContext<'a> {
@@ -24,6 +25,8 @@ pub(super) struct ConfigContext<'a> {
     declared: Option<RefCell<Vec<Declaration>>>,
     /// The address lists that have been read without a mistake.
     pub(super) valid_lists: RefCell<Vec<(ListKind, PathBuf)>>,
+    /// What `tidegate_tls::check_listener` has found, by the key path of each TLS table.
+    pub(super) served_names: RefCell<BTreeMap<String, Vec<ServedName>>>,
 }
 
 /// What is collected while a file is read.
@@ -77,6 +80,7 @@ impl<'a> ConfigContext<'a> {
             diagnostics: RefCell::default(),
             declared: None,
             valid_lists: RefCell::default(),
+            served_names: RefCell::default(),
         }
     }
 

@@ -320,6 +320,10 @@ fn every_configuration_in_the_manual_is_accepted() {
     for name in ["devices.crt", "brokers.crt"] {
         folder.write(name, &authority.cert_pem);
     }
+    let tenant = authority.listener(&["*.b.example"]);
+    folder.write("b.crt", &tenant.cert_pem);
+    folder.write("b.key", &tenant.key_pem);
+    folder.write("b-devices.crt", &Authority::new().cert_pem);
     folder.write("devices.crl", &authority.revocation_list(&[7]));
     for name in ["admin.token", "read.token", "write.token", "emqx.secret", "probe.password"] {
         folder.write(name, name);

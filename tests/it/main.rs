@@ -67,6 +67,7 @@ mod storm;
 mod structure;
 mod support_smoke;
 mod takeover;
+mod tenants;
 mod tls_keys;
 mod tls_terminator;
 mod tokens;

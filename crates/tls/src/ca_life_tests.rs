@@ -340,7 +340,7 @@ impl Instance {
     }
 
     fn notice(&mut self, notice: Notice, pki: &Pki) {
-        let check = check_listener(&self.settings, &self.folder.files(), now());
+        let (_, check) = check_listener(&self.settings, &self.folder.files(), now());
         // Reloads and starts run `check` first, and the watch goes on without them.
         let passes = check.lockouts.is_empty() || notice == Notice::Restart;
         let notice = if check.mistakes.is_empty() && passes { notice } else { Notice::Watch };

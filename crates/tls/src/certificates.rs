@@ -90,6 +90,11 @@ impl Certificates {
         self.pairs.first().expect("there is always one")
     }
 
+    /// Whether a certificate is for this server name.
+    pub(super) fn covers(&self, name: &str) -> bool {
+        self.names.find(name).is_some()
+    }
+
     /// The certificates that a client may get, in the order of the configuration; never empty.
     pub(super) fn for_name(&self, name: Option<&str>) -> &[Arc<CertificatePair>] {
         let found = name.and_then(|name| self.names.find(name));

@@ -9,6 +9,7 @@ use super::policy::TlsPolicy;
 use super::settings::ServerSettings;
 use super::tickets::SessionTickets;
 use rustls::ServerConfig;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use tidegate_wire::client_hello::ClientHello;
@@ -21,6 +22,27 @@ pub(super) struct TlsIdentity {
     pub(super) clients: ClientVerification,
     /// The first is the listener's. The others are for server names with client CAs of their own.
     profiles: Vec<ClientProfile>,
+}
+
+/// The server names that one name of a listener's certificate stands for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServedName {
+    /// `a.example` or `*.a.example`, in lower case. `None`: no name, and all names that no
+    /// certificate covers.
+    pub name: Option<String>,
+    /// What the clients that send such a name are verified against.
+    pub ca: NameCa,
+}
+
+/// The client CAs of a server name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameCa {
+    /// Clients need no certificate.
+    Absent,
+    /// The listener's `client_ca`, or a file with the same CAs.
+    OfListener,
+    /// The `client_ca` of the name's certificate.
+    Own,
 }
 
 /// The configuration for clients that are verified alike.
@@ -85,6 +107,40 @@ impl TlsIdentity {
         let pair = &self.certificates.for_name(server_name)[0];
         let profile = self.profile_of(pair.settings.client_ca.as_deref());
         &profile.unwrap_or(first).configs
+    }
+
+    /// Whether rules may choose a pool by this server name. Where the name selects the client CA,
+    /// one that no certificate covers gets the default CA, and must not pass for a tenant's.
+    pub(super) fn routes_by(&self, server_name: Option<&str>) -> bool {
+        !self.has_own_cas() || server_name.is_some_and(|name| self.certificates.covers(name))
+    }
+
+    fn has_own_cas(&self) -> bool {
+        self.clients
+            .trusts
+            .iter()
+            .any(|(own, trust)| own.is_some() && !trust.authorities.is_empty())
+    }
+
+    /// Which server names need a client certificate. Empty unless certificates have their own CAs.
+    pub(super) fn served_names(&self) -> Vec<ServedName> {
+        if !self.has_own_cas() {
+            return Vec::new();
+        }
+        let of_listener = &self.clients.trusts[0].1;
+        let names = self.certificates.pairs.iter().flat_map(|pair| &pair.leaf().names);
+        let names: BTreeSet<_> = names.map(|name| Some(name.to_ascii_lowercase())).collect();
+        let served = names.into_iter().chain([None]).map(|name| {
+            let pair = &self.certificates.for_name(name.as_deref())[0];
+            let trust = self.clients.trust(pair.settings.client_ca.as_deref());
+            let ca = match trust.filter(|trust| trust.fingerprint != of_listener.fingerprint) {
+                Some(_) => NameCa::Own,
+                None if of_listener.authorities.is_empty() => NameCa::Absent,
+                None => NameCa::OfListener,
+            };
+            ServedName { name, ca }
+        });
+        served.collect()
     }
 
     /// Whether the client offers a version and a cipher suite for one of the certificates that it

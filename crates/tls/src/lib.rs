@@ -56,6 +56,7 @@ pub use files::crl_file::ParsedCrls;
 pub use files::report::{TlsFinding, TlsReport};
 #[cfg(feature = "fuzzing")]
 pub use fuzzing::client_verifier;
+pub use identity::{NameCa, ServedName};
 pub use policy::{GROUPS, ciphers};
 pub use settings::{
     CipherOrder, ClientAuth, ClientSettings, CrlExpired, CrlMissing, MinVersion, OnRevoked,

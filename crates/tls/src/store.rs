@@ -5,7 +5,7 @@ use super::clients::ClientVerification;
 use super::clients::revocability::CasWithoutList;
 use super::files::report::{TlsFinding, TlsReport};
 use super::files::{FileDigests, TlsFiles, validity};
-use super::identity::TlsIdentity;
+use super::identity::{ServedName, TlsIdentity};
 use super::settings::{ServerSettings, TicketKeys};
 use super::upstream::{OutboundSettings, OutboundTls};
 use arc_swap::{ArcSwap, Guard};
@@ -293,6 +293,11 @@ impl Store {
         self.current.load().configs(hello.and_then(ClientHello::name)).begin(wire, hello)
     }
 
+    /// Whether rules may choose a pool by the server name of a handshake.
+    pub fn routes_by(&self, server_name: Option<&str>) -> bool {
+        self.current.load().routes_by(server_name)
+    }
+
     /// Whether the client offers a version and a cipher suite of this listener.
     pub fn can_serve(&self, hello: &ClientHello) -> bool {
         self.current.load().can_serve(hello)
@@ -326,18 +331,18 @@ fn read(
 }
 
 /// Checks the files of a listener and reports what is in them. Certificates have to be valid at
-/// `now`.
+/// `now`. If certificates have client CAs of their own, it also returns the names that they serve.
 pub fn check_listener(
     settings: &ServerSettings,
     files: &TlsFiles<'_>,
     now: SystemTime,
-) -> TlsReport {
+) -> (Vec<ServedName>, TlsReport) {
     let mut report = TlsReport::at(now);
     // No tickets are needed, and creating keys would fix the local secret, which this process may
     // still inherit.
     let settings = &ServerSettings { tickets: TicketKeys::Off, ..settings.clone() };
-    drop(TlsIdentity::read("", settings, files, None, false, &mut report));
-    report
+    let identity = TlsIdentity::read("", settings, files, None, false, &mut report);
+    (identity.map(|identity| identity.served_names()).unwrap_or_default(), report)
 }
 
 /// Checks the files of a pool and reports what is in them. Also returns the configuration that they

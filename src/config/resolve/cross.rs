@@ -4,7 +4,7 @@ use super::listener::COMPARED_MAX;
 use super::pool::AFFINITIES;
 use super::{
     ConflictIndex, ListenerSettings, addresses, capacity, deadlines, exemptions, goodbye, legacy,
-    shared_host, timeouts,
+    shared_host, tenants, timeouts,
 };
 use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
@@ -48,6 +48,7 @@ pub(super) fn check(
     let mut last_lists = None;
     for (path, listener) in listeners {
         exemptions::check(context, config, path, listener, &mut last_lists);
+        tenants::check(context, config, path, listener);
         if let Some(pool) = pools.get(&listener.pool) {
             timeouts::check(context, path, listener, pool);
         }

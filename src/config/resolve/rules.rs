@@ -132,7 +132,8 @@ fn rule(table: &ConfigTable<'_>, pool_names: &[String], known: ClientAttributes)
         sni: patterns(
             "sni",
             "\"*.eu.example\"",
-            "Pattern of the server name that the client requests in TLS, or an array of patterns. Upper and lower case make no difference.",
+            "Pattern of the server name that the client requests in TLS, or an array of patterns. Upper and lower case make no difference. \
+             If certificates have their own client_ca, it matches only names that a certificate of the listener covers.",
         )
         .iter()
         .map(|pattern: &Pattern| Pattern::new(normalize_sni(pattern.as_str())))

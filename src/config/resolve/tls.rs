@@ -253,14 +253,11 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
         let message = "needs client_ca, the certificates that clients are verified against";
         table.mistake("client_auth", message);
     }
-    if has_ca && has_open_names && !table.has("client_ca") && auth != Some(ClientAuth::Off) {
-        let message = "missing, and some certificates have no client_ca either: clients that send other server names, or none, reach the \
-                       same brokers without a certificate; write client_ca";
-        if auth == Some(ClientAuth::Required) {
-            table.mistake("client_ca", message);
-        } else {
-            table.warning("client_ca", message);
-        }
+    // Without the key, such clients may have a pool of their own, which `tenants` checks.
+    if has_ca && has_open_names && !table.has("client_ca") && auth == Some(ClientAuth::Required) {
+        let message = "missing, and some certificates have no client_ca either: clients that send other server names, or none, get in \
+                       without a certificate; write client_ca";
+        table.mistake("client_ca", message);
     }
     if table.has("crl") && (!has_ca || auth == Some(ClientAuth::Off)) {
         let message =
@@ -316,7 +313,9 @@ fn intermediates_max(table: &ConfigTable<'_>) -> Option<u8> {
 
 fn check_files(table: &ConfigTable<'_>, settings: &ServerSettings) {
     let env = table.context().env();
-    record_findings(table, &tls::check_listener(settings, &files(env), env.now()));
+    let (names, report) = tls::check_listener(settings, &files(env), env.now());
+    record_findings(table, &report);
+    table.context().served_names.borrow_mut().insert(table.path().to_owned(), names);
     // Key files that the configuration names were checked when their paths were read.
     for key in tls::keys_in_folder(settings, &files(env)) {
         if let Some(message) = parse::exposure_warning(env, &key) {

@@ -12,7 +12,7 @@ use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
-use tidegate_tier::rules::ClientFacts;
+use tidegate_tier::rules::{ClientFacts, NameDoubt};
 use tidegate_tier::wills::{ClientKeys, Tenant, TenantNames, WillKey};
 use tidegate_wire::mqtt::{Connect, Will};
 use tidegate_wire::websocket::CloseCode;
@@ -211,6 +211,7 @@ impl Details {
             username: self.identity.get(NameField::User),
             cn: self.identity.get(NameField::Certificate),
             sni: self.identity.get(NameField::Server),
+            doubts: self.identity.doubts(),
             address: self.client(peer),
             is_mqtt: self.level.is_some(),
         }
@@ -302,6 +303,7 @@ impl Details {
 
     pub(super) fn set_client_id(&mut self, client_id: &[u8]) {
         self.client_id = Some(displayed_id(client_id));
+        self.identity.doubt(NameDoubt::ClientIdCut, client_id.len() > ID_BYTES);
     }
 }
 

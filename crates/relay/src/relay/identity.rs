@@ -1,9 +1,10 @@
 //! Names of a client for logs and operators, besides its id and address.
 
 use tidegate_api::client_query::{NAME_BYTES, beginning};
+use tidegate_tier::rules::{NameDoubt, NameDoubts};
 
 /// User name, and names from TLS and the WebSocket upgrade. Most clients have one or none, so all
-/// share one allocation.
+/// share one allocation. The few that have [`NameDoubts`] keep them behind the names, as a number.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct ClientNames(Option<Box<str>>);
 
@@ -34,23 +35,50 @@ const NAMES: usize = 6;
 impl ClientNames {
     pub(super) fn set(&mut self, name: NameField, text: &str) {
         let bytes_max = if name == NameField::Agent { AGENT_BYTES } else { NAME_BYTES };
-        let text = beginning(text, bytes_max).replace(SEPARATOR, " ");
-        if text.is_empty() {
+        let kept = beginning(text, bytes_max).replace(SEPARATOR, " ");
+        if kept.is_empty() {
             return;
         }
-        let mut names: [&str; NAMES] = Default::default();
-        let held = self.0.as_deref().unwrap_or_default();
-        for (slot, name) in names.iter_mut().zip(held.split(SEPARATOR)) {
-            *slot = name;
+        self.replace(name as usize, &kept);
+        let doubt = match name {
+            NameField::User => NameDoubt::UsernameCut,
+            NameField::Certificate => NameDoubt::CnCut,
+            NameField::Server => NameDoubt::SniCut,
+            NameField::Path | NameField::Origin | NameField::Agent => return,
+        };
+        self.doubt(doubt, text.len() > bytes_max);
+    }
+
+    /// Records whether a doubt holds, for the listener's rules.
+    pub(super) fn doubt(&mut self, doubt: NameDoubt, holds: bool) {
+        let before = self.doubts();
+        let after = before.with(doubt, holds);
+        if after != before {
+            self.replace(NAMES, &after.0.to_string());
         }
-        names[name as usize] = &text;
-        let joined = names.join(SEPARATOR.encode_utf8(&mut [0; 4]));
+    }
+
+    pub(super) fn doubts(&self) -> NameDoubts {
+        NameDoubts(self.part(NAMES).and_then(|number| number.parse().ok()).unwrap_or(0))
+    }
+
+    fn replace(&mut self, at: usize, text: &str) {
+        let mut parts: [&str; NAMES + 1] = Default::default();
+        let held = self.0.as_deref().unwrap_or_default();
+        for (slot, part) in parts.iter_mut().zip(held.split(SEPARATOR)) {
+            *slot = part;
+        }
+        parts[at] = text;
+        let joined = parts.join(SEPARATOR.encode_utf8(&mut [0; 4]));
         self.0 = Some(joined.trim_end_matches(SEPARATOR).into());
     }
 
     pub(super) fn get(&self, name: NameField) -> Option<&str> {
-        let names = self.0.as_deref()?;
-        let text = names.split(SEPARATOR).nth(name as usize)?;
+        self.part(name as usize)
+    }
+
+    fn part(&self, at: usize) -> Option<&str> {
+        let text = self.0.as_deref()?.split(SEPARATOR).nth(at)?;
         (!text.is_empty()).then_some(text)
     }
 }
@@ -71,5 +99,18 @@ mod tests {
         assert_eq!(identity.get(NameField::User), Some(&*"\u{fc}".repeat(64)));
         assert_eq!(identity.get(NameField::Certificate), Some("meter 7"));
         assert_eq!(identity.get(NameField::Server), Some("mqtt.example"));
+    }
+
+    #[test]
+    fn a_name_counts_as_cut_only_if_a_part_of_it_is_missing() {
+        let mut identity = ClientNames::default();
+        for (bytes, is_cut) in [(NAME_BYTES, false), (NAME_BYTES + 1, true), (1, false)] {
+            identity.set(NameField::User, &"x".repeat(bytes));
+            identity.set(NameField::Agent, &"x".repeat(1000));
+            assert_eq!(
+                identity.doubts(),
+                NameDoubts::default().with(NameDoubt::UsernameCut, is_cut)
+            );
+        }
     }
 }

@@ -5,6 +5,7 @@
 //! shrinks.
 
 pub mod list;
+pub mod reach;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -62,10 +63,44 @@ pub struct ClientFacts<'a> {
     pub cn: Option<&'a str>,
     /// From TLS.
     pub sni: Option<&'a str>,
+    /// Which of these texts say less than they seem to.
+    pub doubts: NameDoubts,
     /// The client's address.
     pub address: SocketAddr,
     /// The protocol is MQTT, so a client without a client id has no session to resume.
     pub is_mqtt: bool,
+}
+
+/// Why a name of a client must not be taken at face value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameDoubt {
+    /// Only the beginning of the client id was kept.
+    ClientIdCut,
+    /// Only the beginning of the user name was kept.
+    UsernameCut,
+    /// Only the beginning of the common name was kept.
+    CnCut,
+    /// Only the beginning of the server name was kept.
+    SniCut,
+    /// Server names select the client CA, and no certificate covers this one.
+    SniUncovered,
+}
+
+/// A set of [`NameDoubt`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NameDoubts(pub u8);
+
+impl NameDoubts {
+    /// The set with or without one doubt.
+    #[must_use]
+    pub const fn with(self, doubt: NameDoubt, holds: bool) -> Self {
+        let bit = 1 << doubt as u8;
+        Self(if holds { self.0 | bit } else { self.0 & !bit })
+    }
+
+    const fn has(self, doubt: NameDoubt) -> bool {
+        self.0 & 1 << doubt as u8 != 0
+    }
 }
 
 impl ClientFacts<'_> {
@@ -106,15 +141,21 @@ pub fn normalize_sni(name: &str) -> String {
 impl Rule {
     /// Whether the client meets all conditions.
     pub fn matches(&self, client: &ClientFacts<'_>) -> bool {
-        let is_any = |patterns: &[Pattern], text: Option<&str>| {
-            let is = |text: &str| patterns.iter().any(|one| one.matches(text.as_bytes()));
+        let is_any = |patterns: &[Pattern], text: Option<&str>, cut: NameDoubt| {
+            // A client can choose where a long name is cut, and so how it seems to end.
+            let is_usable = |one: &&Pattern| !client.doubts.has(cut) || one.as_str().ends_with('*');
+            let is = |text: &str| {
+                patterns.iter().filter(is_usable).any(|one| one.matches(text.as_bytes()))
+            };
             patterns.is_empty() || text.is_some_and(is)
         };
         let is_there = |network: &Network| network.contains(client.address.ip());
-        is_any(&self.client_id, client.client_id)
-            && is_any(&self.username, client.username)
-            && is_any(&self.cn, client.cn)
-            && (self.sni.is_empty() || is_any(&self.sni, client.sni.map(normalize_sni).as_deref()))
+        let sni = client.sni.filter(|_| !client.doubts.has(NameDoubt::SniUncovered));
+        is_any(&self.client_id, client.client_id, NameDoubt::ClientIdCut)
+            && is_any(&self.username, client.username, NameDoubt::UsernameCut)
+            && is_any(&self.cn, client.cn, NameDoubt::CnCut)
+            && (self.sni.is_empty()
+                || is_any(&self.sni, sni.map(normalize_sni).as_deref(), NameDoubt::SniCut))
             && (self.address.is_empty() || self.address.iter().any(is_there))
             && self.share.is_none_or(|share| share.contains(client.position()))
     }
@@ -208,6 +249,7 @@ mod tests {
             sni: Some("mqtt.example"),
             address: "192.0.2.7:4711".parse().unwrap(),
             is_mqtt: true,
+            doubts: NameDoubts::default(),
         }
     }
 
@@ -239,6 +281,29 @@ mod tests {
             (&Rule::default(), "anybody", true),
         ] {
             assert_eq!(rule.matches(&client(id)), expected, "{rule} {id}");
+        }
+    }
+
+    #[test]
+    fn a_name_that_was_cut_matches_by_its_beginning_and_not_by_its_end() {
+        let name = Some("a@b");
+        let whole = ClientFacts { username: name, cn: name, sni: name, ..client("a@b") };
+        for (pattern, matches_cut) in [("*@b", false), ("a@b", false), ("a@?", false), ("a*", true)]
+        {
+            let pattern = patterns(&[pattern]);
+            for (rule, doubt) in [
+                (Rule { client_id: pattern.clone(), ..Rule::default() }, NameDoubt::ClientIdCut),
+                (Rule { username: pattern.clone(), ..Rule::default() }, NameDoubt::UsernameCut),
+                (Rule { cn: pattern.clone(), ..Rule::default() }, NameDoubt::CnCut),
+                (Rule { sni: pattern.clone(), ..Rule::default() }, NameDoubt::SniCut),
+            ] {
+                let cut = ClientFacts { doubts: NameDoubts::default().with(doubt, true), ..whole };
+                assert_eq!(
+                    [rule.matches(&whole), rule.matches(&cut)],
+                    [true, matches_cut],
+                    "{rule}"
+                );
+            }
         }
     }
 

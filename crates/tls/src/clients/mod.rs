@@ -108,7 +108,7 @@ impl ClientVerification {
         })
     }
 
-    fn trust(&self, own: Option<&Path>) -> Option<&ClientTrust> {
+    pub(super) fn trust(&self, own: Option<&Path>) -> Option<&ClientTrust> {
         let mut trusts = self.trusts.iter();
         let found = trusts.find(|(ca, _)| ca.as_deref() == own);
         found.map(|(_, trust)| trust)

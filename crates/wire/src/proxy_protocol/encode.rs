@@ -191,6 +191,11 @@ fn write_tls<'a>(tls: &TlsInfo<'a>, out: &mut Vec<u8>) {
     tlv::write(tlv::SSL, &ssl, out);
 }
 
+/// Whether a header of version 2 can carry this common name.
+pub fn carries_name(text: &str) -> bool {
+    name(text).is_some()
+}
+
 /// A common name or host name: UTF-8 without control characters.
 fn name(text: &str) -> Option<&[u8]> {
     let good = (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control);

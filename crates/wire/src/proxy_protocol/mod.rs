@@ -18,7 +18,7 @@ mod round_trip_tests;
 
 pub use crate::reader::Decoded;
 pub use decode::{DecodedHeader, ProxyError, decode};
-pub use encode::{HEADER_BYTES_MAX, V1_UNKNOWN, encode_v1, encode_v2, v2_local};
+pub use encode::{HEADER_BYTES_MAX, V1_UNKNOWN, carries_name, encode_v1, encode_v2, v2_local};
 pub use tlv::{Ssl, Tlvs};
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -144,6 +144,11 @@ impl<'a> Ssl<'a> {
         text(name)
     }
 
+    /// Whether the sender has verified a certificate whose common name is not valid text.
+    pub fn has_unusable_common_name(&self) -> bool {
+        self.is_verified() && self.tlvs.find(SSL_CN).is_some_and(|name| text(name).is_none())
+    }
+
     /// Whether the client sent a certificate and the sender verified it. Both the flags and the
     /// result must say so.
     pub const fn is_verified(&self) -> bool {

@@ -12,6 +12,12 @@ pub fn common_name(der: &[u8]) -> Option<Box<str>> {
     text(name.attr_value()).map(String::into_boxed_str)
 }
 
+/// Whether the subject has a common name at all, even one that [`common_name`] does not return.
+pub fn has_common_name(der: &[u8]) -> bool {
+    let parsed = x509_parser::parse_x509_certificate(der);
+    parsed.is_ok_and(|(_, certificate)| certificate.subject().iter_common_name().next().is_some())
+}
+
 /// `None`: not a string, empty, or with control characters.
 fn text(value: &Any<'_>) -> Option<String> {
     string(value).filter(|text| !text.is_empty() && !text.contains(char::is_control))

@@ -1,6 +1,6 @@
 //! The result of a TLS handshake, with the names that the PROXY protocol uses.
 
-use super::common_name::common_name;
+use super::common_name::{common_name, has_common_name};
 use rustls::{CipherSuite, CommonState, NamedGroup, ProtocolVersion};
 
 /// Properties of a TLS connection for the PROXY header and the access log.
@@ -23,6 +23,8 @@ pub struct TlsFacts {
     pub client_certificate: bool,
     /// The common name in the subject of that certificate.
     pub client_common_name: Option<Box<str>>,
+    /// That certificate has a common name that is empty, no text, or has control characters.
+    pub has_unusable_common_name: bool,
     /// Whether the handshake resumed an earlier session.
     pub resumed: bool,
 }
@@ -31,6 +33,7 @@ impl TlsFacts {
     /// Reads the facts from a connection whose handshake is complete.
     pub fn read(state: &CommonState, server_name: Option<Box<str>>) -> Self {
         let leaf = state.peer_certificates().and_then(<[_]>::first);
+        let client_common_name = leaf.and_then(|der| common_name(der));
         Self {
             version: match state.protocol_version() {
                 Some(ProtocolVersion::TLSv1_2) => "TLSv1.2",
@@ -43,7 +46,9 @@ impl TlsFacts {
             alpn: state.alpn_protocol().map(Box::from),
             server_name,
             client_certificate: leaf.is_some(),
-            client_common_name: leaf.and_then(|der| common_name(der)),
+            has_unusable_common_name: client_common_name.is_none()
+                && leaf.is_some_and(|der| has_common_name(der)),
+            client_common_name,
             resumed: state.handshake_kind() == Some(rustls::HandshakeKind::Resumed),
         }
     }

@@ -11,6 +11,7 @@ use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::health::served::CredentialsKey;
 use tidegate_tls::TlsFacts;
 use tidegate_wire::mqtt::{Connect, Decoded, SubjectFields, Version, decode_connect};
+use tidegate_wire::proxy_protocol::{Tlvs, carries_name};
 use tidegate_wire::websocket::Upgrade;
 
 #[derive(Debug)]
@@ -116,6 +117,28 @@ impl PendingClient {
                 connect.and_then(|connect| route_key(self.pool.affinity, &connect));
         }
         self.fetch_local_addr()
+    }
+
+    /// Refuses a client whose common name would be left out of its pool's PROXY header. A broker
+    /// that gets no name there takes the user name of the client's own choice.
+    pub(crate) fn check_common_name(&self) -> Result<(), ConnectionEnd> {
+        if self.pool.proxy_protocol != ProxyProtocol::V2 {
+            return Ok(());
+        }
+        let incoming = Tlvs::parse(&self.proxy_tlvs).unwrap_or_default();
+        let is_lost = match self.tls.as_ref().filter(|_| incoming.terminated_tls().is_none()) {
+            Some(facts) => {
+                facts.has_unusable_common_name
+                    || facts.client_common_name.as_deref().is_some_and(|name| !carries_name(name))
+            }
+            None => incoming.ssl().is_some_and(|ssl| ssl.has_unusable_common_name()),
+        };
+        if !is_lost {
+            return Ok(());
+        }
+        let why = "the common name of its certificate cannot go into the PROXY header, because it is empty, has a control character, or \
+                   has more than 255 bytes; sign a certificate with another name";
+        Err(ConnectionEnd::with(CloseReason::Denied, why))
     }
 
     /// Only the PROXY header needs the address; otherwise this saves a system call.

@@ -60,5 +60,6 @@ pub(crate) fn switch_pool(
 ) -> Result<bool, ConnectionEnd> {
     client.switch_pool(&context.pool)?;
     guard.context = context;
+    client.check_common_name()?;
     Ok(true)
 }

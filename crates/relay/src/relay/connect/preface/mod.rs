@@ -93,7 +93,7 @@ pub(crate) async fn read(
     {
         return Err(CloseReason::Revoked.into());
     }
-    Ok(())
+    Ok(client.check_common_name()?)
 }
 
 /// The end of a client that gave up in the kernel's queue, because the instance was full, short of

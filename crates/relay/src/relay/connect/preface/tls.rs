@@ -15,6 +15,7 @@ use std::task::Poll;
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::metrics::{Tally, tls_index};
+use tidegate_tier::rules::NameDoubt;
 use tidegate_tier::storm::NEWEST_FIRST_AFTER;
 use tidegate_tls::{LEGACY_ADVICE, Store, TlsError, TlsFacts, describe, subject};
 use tidegate_wire::client_hello::ClientHello;
@@ -100,7 +101,7 @@ pub(super) async fn complete_handshake(
     let is_clients = proxied.terminated_tls().is_none();
     guard.connection.details().tls = Some(TlsVersion::of(facts.version));
     if is_clients {
-        record_names(guard, &facts);
+        record_names(guard, store, &facts);
     }
     if client.leftover.is_empty() {
         guard.record_handshake();
@@ -189,7 +190,7 @@ impl Drop for WaitingHello<'_> {
     }
 }
 
-fn record_names(guard: &ConnectionGuard, facts: &TlsFacts) {
+fn record_names(guard: &ConnectionGuard, store: &Store, facts: &TlsFacts) {
     let names = [
         (NameField::Certificate, &facts.client_common_name),
         (NameField::Server, &facts.server_name),
@@ -199,6 +200,9 @@ fn record_names(guard: &ConnectionGuard, facts: &TlsFacts) {
         if let Some(text) = text {
             details.identity.set(name, text);
         }
+    }
+    if !store.routes_by(facts.server_name.as_deref()) {
+        details.identity.doubt(NameDoubt::SniUncovered, true);
     }
 }
 
