@@ -2,12 +2,13 @@
 //!
 //! webpki compares the names of issuers byte by byte. If it refuses a certificate although a CA has
 //! its issuer's name in another encoding, it verifies again with canonical names. The same goes for
-//! a client's `critical_extensions`, and its own certificate if that is of X.509 v1. Signatures are
+//! a peer's `critical_extensions`, and a client's certificate of X.509 v1. Signatures are
 //! still verified over the original bytes.
 
 use super::critical_extensions::{ChainPlace, unmark_passed};
 use super::der::{self, SEQUENCE};
 use super::distinguished_name::{X509Name, canonical};
+use super::profile::TlsSide;
 use rustls::RootCertStore;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{
@@ -24,7 +25,7 @@ const VERSION_3: &[u8] = &[0xa0, 3, 0x02, 1, 2];
 pub(super) struct Anchors {
     written: RootCertStore,
     canonical: RootCertStore,
-    are_for_clients: bool,
+    peer: TlsSide,
 }
 
 /// The certificates that a peer has sent.
@@ -83,7 +84,12 @@ impl<'a> Originals<'a> {
 }
 
 impl Anchors {
-    pub(super) fn new(anchors: Vec<TrustAnchor<'static>>) -> Self {
+    /// The CAs for verifying one side, with their name constraints removed. The caller has to apply
+    /// the name constraints and path lengths, both of these CAs and of the peer's intermediates.
+    pub(super) fn new(mut anchors: Vec<TrustAnchor<'static>>, peer: TlsSide) -> Self {
+        for anchor in &mut anchors {
+            anchor.name_constraints = None;
+        }
         let renamed = |anchor: &TrustAnchor<'static>| TrustAnchor {
             subject: canonical(&anchor.subject).into(),
             ..anchor.clone()
@@ -91,17 +97,8 @@ impl Anchors {
         Self {
             canonical: anchors.iter().map(renamed).collect(),
             written: anchors.into_iter().collect(),
-            are_for_clients: false,
+            peer,
         }
-    }
-
-    /// The CAs for verifying clients, with their name constraints removed. The caller has to apply
-    /// the name constraints and path lengths, both of these CAs and of a client's intermediates.
-    pub(super) fn for_clients(mut anchors: Vec<TrustAnchor<'static>>) -> Self {
-        for anchor in &mut anchors {
-            anchor.name_constraints = None;
-        }
-        Self { are_for_clients: true, ..Self::new(anchors) }
     }
 
     pub(super) fn as_written(&self) -> &[TrustAnchor<'static>] {
@@ -158,11 +155,9 @@ impl Anchors {
         certificates
             .extend(chain.intermediates.iter().filter_map(|der| CertificateParts::read(der)));
         let mut are_adapted = false;
-        if self.are_for_clients {
-            let places = once(ChainPlace::Client).chain(repeat(ChainPlace::Issuer));
-            for (certificate, place) in certificates.iter_mut().zip(places) {
-                are_adapted |= certificate.adapt(place);
-            }
+        let places = once(ChainPlace::Own(self.peer)).chain(repeat(ChainPlace::Issuer));
+        for (certificate, place) in certificates.iter_mut().zip(places) {
+            are_adapted |= certificate.adapt(place);
         }
         let canonical = self.canonical.roots.iter();
         let anchors = self.written.roots.iter().zip(canonical);
@@ -180,11 +175,11 @@ impl Anchors {
     }
 }
 
-/// A client's certificate, rewritten so that webpki can parse it and read its key, as one of X.509
+/// A peer's certificate, rewritten so that webpki can parse it and read its key, as one of X.509
 /// v1 needs. `None`: the certificate needs no rewriting, or is malformed.
-pub(super) fn with_readable_key(der: &[u8]) -> Option<CertificateDer<'static>> {
+pub(super) fn with_readable_key(der: &[u8], peer: TlsSide) -> Option<CertificateDer<'static>> {
     let mut certificate = CertificateParts::read(der)?;
-    certificate.adapt(ChainPlace::Client).then(|| certificate.rewritten())
+    certificate.adapt(ChainPlace::Own(peer)).then(|| certificate.rewritten())
 }
 
 /// A certificate, split around its names (RFC 5280 §4.1).
@@ -236,12 +231,14 @@ impl<'a> CertificateParts<'a> {
         })
     }
 
-    /// Changes what webpki would needlessly refuse in a client's chain: X.509 v1, and extensions
+    /// Changes what webpki would needlessly refuse in a peer's chain: X.509 v1, and extensions
     /// that tidegate checks itself. Returns whether anything was changed.
     fn adapt(&mut self, place: ChainPlace) -> bool {
         // A client's certificate of version 1 is treated as version 3 without extensions. An
-        // issuer's is not, because without extensions nothing says that it is a CA.
-        let is_upgraded = self.version.is_empty() && matches!(place, ChainPlace::Client);
+        // issuer's is not, because without extensions nothing says that it is a CA, and neither is
+        // a server's, which would have no name.
+        let is_upgraded =
+            self.version.is_empty() && matches!(place, ChainPlace::Own(TlsSide::Client));
         if is_upgraded {
             self.version = VERSION_3;
         }

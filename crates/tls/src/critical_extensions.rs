@@ -1,4 +1,4 @@
-//! Critical extensions of client certificates that webpki does not know, and that are checked here
+//! Critical extensions of a peer's certificates that webpki does not know, and that are checked here
 //! instead.
 //!
 //! A verifier must refuse a critical extension that it does not process (RFC 5280 §4.2). Two are
@@ -11,8 +11,8 @@
 
 use super::der::{self, SEQUENCE};
 use super::profile::{
-    BASIC_CONSTRAINTS, CERTIFICATE_POLICIES, CRITICAL, EXTENSIONS, NAME_CONSTRAINTS,
-    NETSCAPE_SSL_CLIENT, NETSCAPE_TYPE,
+    BASIC_CONSTRAINTS, CERTIFICATE_POLICIES, CRITICAL, EXTENSIONS, NAME_CONSTRAINTS, NETSCAPE_TYPE,
+    TlsSide,
 };
 
 const BIT_STRING: u8 = 0x03;
@@ -20,10 +20,10 @@ const NETSCAPE_SSL_CA: u8 = 0x04;
 /// The value of basic constraints with `cA` and nothing else.
 const UNLIMITED_CA: &[u8] = &[0x04, 5, SEQUENCE, 3, 0x01, 1, 0xff];
 
-/// The place of a certificate in a client's chain.
+/// The place of a certificate in a peer's chain.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ChainPlace {
-    Client,
+    Own(TlsSide),
     Issuer,
 }
 
@@ -67,7 +67,7 @@ const fn limits_path_length(value: &[u8]) -> bool {
 
 fn passes(id: &[u8], value: &[u8], place: ChainPlace) -> bool {
     let purpose = match place {
-        ChainPlace::Client => NETSCAPE_SSL_CLIENT,
+        ChainPlace::Own(peer) => peer.netscape_type(),
         ChainPlace::Issuer => NETSCAPE_SSL_CA,
     };
     match (id, value) {

@@ -5,6 +5,7 @@
 
 use super::der::{self, SEQUENCE};
 use super::distinguished_name::canonical;
+use std::fmt;
 
 const BOOLEAN: u8 = 0x01;
 const INTEGER: u8 = 0x02;
@@ -23,6 +24,8 @@ const EXTENDED_KEY_USAGE: &[u8] = &[0x06, 3, 0x55, 0x1d, 37];
 /// 2.16.840.1.113730.1.1
 pub(super) const NETSCAPE_TYPE: &[u8] =
     &[0x06, 9, 0x60, 0x86, 0x48, 0x01, 0x86, 0xf8, 0x42, 0x01, 0x01];
+/// 1.3.6.1.5.5.7.3.1
+const SERVER_AUTH: &[u8] = &[0x06, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1];
 /// 1.3.6.1.5.5.7.3.2
 const CLIENT_AUTH: &[u8] = &[0x06, 8, 0x2b, 6, 1, 5, 5, 7, 3, 2];
 
@@ -40,9 +43,37 @@ const WITHOUT_EFFECT: [&[u8]; 6] = [
 
 // Bits in the first byte of `keyUsage`, and of `nsCertType`.
 const DIGITAL_SIGNATURE: u8 = 0x80;
+const KEY_ENCIPHERMENT: u8 = 0x20;
 const KEY_AGREEMENT: u8 = 0x08;
 const KEY_CERT_SIGN: u8 = 0x04;
-pub(super) const NETSCAPE_SSL_CLIENT: u8 = 0x80;
+const NETSCAPE_SSL_CLIENT: u8 = 0x80;
+const NETSCAPE_SSL_SERVER: u8 = 0x40;
+
+/// The side of a handshake that a chain of certificates identifies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TlsSide {
+    Client,
+    Server,
+}
+
+impl TlsSide {
+    /// The bit of `nsCertType` that allows this side.
+    pub(super) const fn netscape_type(self) -> u8 {
+        match self {
+            Self::Client => NETSCAPE_SSL_CLIENT,
+            Self::Server => NETSCAPE_SSL_SERVER,
+        }
+    }
+}
+
+impl fmt::Display for TlsSide {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Client => "client",
+            Self::Server => "server",
+        })
+    }
+}
 
 /// The parts of a certificate that limit its use. `None` is an extension that it does not have.
 #[derive(Debug, Default)]
@@ -57,7 +88,8 @@ pub(super) struct Profile<'a> {
     pub(super) path_length: Option<usize>,
     key_usage: Option<u8>,
     netscape_type: Option<u8>,
-    has_client_auth: Option<bool>,
+    /// The identifiers in `extendedKeyUsage`.
+    purposes: Option<Vec<&'a [u8]>>,
     /// Each with its header, whose tag is the kind of name.
     pub(super) alt_names: Vec<&'a [u8]>,
     /// Without the outer header.
@@ -126,7 +158,7 @@ impl<'a> Profile<'a> {
             NETSCAPE_TYPE => set_once(&mut self.netscape_type, first_bits(value)?),
             EXTENDED_KEY_USAGE => {
                 let purposes = der::values(der::tagged(SEQUENCE, value)?)?;
-                set_once(&mut self.has_client_auth, purposes.contains(&CLIENT_AUTH))
+                set_once(&mut self.purposes, purposes)
             }
             ALT_NAMES => {
                 self.alt_names.extend(der::values(der::tagged(SEQUENCE, value)?)?);
@@ -171,23 +203,31 @@ impl<'a> Profile<'a> {
     /// Whether it is self-issued, and nothing marks it as a device's. `keytool` and `openssl x509
     /// -signkey` make such roots.
     pub(super) fn looks_like_root(&self) -> bool {
-        self.is_self_issued() && self.is_ca.is_none() && self.has_client_auth.is_none()
+        self.is_self_issued() && self.is_ca.is_none() && self.purposes.is_none()
     }
 
-    /// Whether `extendedKeyUsage` allows TLS clients. In a CA, it limits all that the CA signs.
-    pub(super) fn allows_client_auth(&self) -> bool {
-        self.has_client_auth != Some(false)
+    /// Whether `extendedKeyUsage` allows this side. In a CA, it limits all that the CA signs.
+    pub(super) fn has_purpose(&self, peer: TlsSide) -> bool {
+        let purpose = match peer {
+            TlsSide::Client => CLIENT_AUTH,
+            TlsSide::Server => SERVER_AUTH,
+        };
+        self.purposes.as_ref().is_none_or(|purposes| purposes.contains(&purpose))
     }
 
     /// Whether `keyUsage` lets its key take part in a handshake. OpenSSL also accepts
-    /// `keyAgreement` alone.
-    pub(super) fn allows_handshakes(&self) -> bool {
-        self.key_usage.is_none_or(|usage| usage & (DIGITAL_SIGNATURE | KEY_AGREEMENT) != 0)
+    /// `keyAgreement` alone, and for a server `keyEncipherment`.
+    pub(super) fn allows_handshakes(&self, peer: TlsSide) -> bool {
+        let usages = match peer {
+            TlsSide::Client => DIGITAL_SIGNATURE | KEY_AGREEMENT,
+            TlsSide::Server => DIGITAL_SIGNATURE | KEY_AGREEMENT | KEY_ENCIPHERMENT,
+        };
+        self.key_usage.is_none_or(|usage| usage & usages != 0)
     }
 
-    /// Whether `nsCertType` allows TLS clients.
-    pub(super) fn has_client_type(&self) -> bool {
-        self.netscape_type.is_none_or(|types| types & NETSCAPE_SSL_CLIENT != 0)
+    /// Whether `nsCertType` allows this side.
+    pub(super) fn has_netscape_type(&self, peer: TlsSide) -> bool {
+        self.netscape_type.is_none_or(|types| types & peer.netscape_type() != 0)
     }
 }
 

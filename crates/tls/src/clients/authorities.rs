@@ -8,7 +8,7 @@ use crate::files::pair::A_CERTIFICATE;
 use crate::files::pem_file::{ExpectedContent, PemFile};
 use crate::files::report::{FileReport, TlsReport};
 use crate::files::{TlsFiles, validity};
-use crate::profile::{NotACa, Profile};
+use crate::profile::{NotACa, Profile, TlsSide};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use std::path::Path;
 use std::sync::Arc;
@@ -106,7 +106,7 @@ pub(super) fn cut_off(listed: &[ListedCertificate], revocation: &Revocation) -> 
 }
 
 /// Finds out which of the certificates have signed each other.
-pub(super) fn with_issuers(
+pub(crate) fn with_issuers(
     all: &[&CertificateFacts],
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Vec<ListedCertificate> {
@@ -198,7 +198,7 @@ fn report_limit(facts: &CertificateFacts, all: &[CertificateFacts], file: &mut F
     let profile = Profile::read(&facts.der).ok_or(Fault::Malformed);
     let name = &facts.name;
     let signs_by_key_usage = profile.as_ref().is_ok_and(Profile::signs_by_key_usage);
-    let Err(fault) = profile.and_then(|profile| check_authority(&profile)) else {
+    let Err(fault) = profile.and_then(|profile| check_authority(TlsSide::Client, &profile)) else {
         if facts.is_before_v3 || signs_by_key_usage {
             let mark = if signs_by_key_usage {
                 "has keyCertSign without basicConstraints"

@@ -12,11 +12,11 @@ use crl::CrlContext;
 use recheck::RevocationRecheck;
 use revocation::Revocation;
 use rustls::pki_types::UnixTime;
+use search::INTERMEDIATES_MAX;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use trust::ClientTrust;
-use verifier::INTERMEDIATES_MAX;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 #[derive(Debug)]
@@ -93,7 +93,7 @@ impl ClientVerification {
         let trusts: Vec<_> = trusts.collect();
         let recheck = (revocation.count() > 0).then(|| {
             let algorithms = policy.provider.signature_verification_algorithms;
-            RevocationRecheck::new(&trusts, revocation.clone(), &settings.clients, algorithms)
+            RevocationRecheck::new(&trusts, revocation.clone(), algorithms)
         });
         let closes_revoked = recheck.is_some() && settings.clients.closes_revoked();
         let digest = digest(&settings.clients, &trusts, &revocation);
@@ -222,6 +222,7 @@ mod path_tests;
 mod recheck;
 pub(super) mod revocability;
 pub(super) mod revocation;
+pub(super) mod search;
 pub(super) mod signed;
 #[cfg(test)]
 mod tests;

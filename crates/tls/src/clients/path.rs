@@ -1,18 +1,19 @@
-//! The rules for a client's path of certificates that webpki does not apply, and OpenSSL does.
+//! The rules for the path of a client's or a server's certificate that webpki does not apply, and
+//! OpenSSL does.
 //!
-//! webpki keeps only the name and the key of a certificate in `client_ca`, so it would let any of
-//! them sign anything. Here the limits of such a certificate apply like those of an intermediate,
-//! and so do the limits of the certificates in `client_ca` that have signed it.
+//! webpki keeps only the name and the key of a listed certificate, one in `client_ca` or `ca`, so it
+//! would let any of them sign anything. Here the limits of such a certificate apply like those of
+//! an intermediate, and so do the limits of the listed certificates that have signed it.
 
 use super::name_constraints;
 use crate::files::facts::CertificateFacts;
 use crate::files::validity::date;
-use crate::profile::{NotACa, Profile};
+use crate::profile::{NotACa, Profile, TlsSide};
 use rustls::{CertificateError, OtherError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Most certificates of `client_ca` that are checked for one path. CAs that have signed each other
+/// Most listed certificates that are checked for one path. CAs that have signed each other
 /// allow very many ways to a root.
 const STEPS_MAX: usize = 64;
 
@@ -28,12 +29,13 @@ impl PathRefusal {
     /// For a CA that the client has sent.
     pub(super) fn sent_without_list(certificate: &[u8]) -> Self {
         let facts = CertificateFacts::read(0, certificate.to_vec());
-        let holder = facts.map_or(Holder::Intermediate, |facts| Holder::Sent(facts.name));
+        let holder =
+            facts.map_or(Holder::Intermediate(TlsSide::Client), |facts| Holder::Sent(facts.name));
         Self { holder, fault: Fault::NoList }
     }
 
     pub(super) fn listed_without_list(ca: &CertificateFacts) -> Self {
-        Self { holder: Holder::Listed(ca.name.clone()), fault: Fault::NoList }
+        Self { holder: Holder::Listed(ca.name.clone(), TlsSide::Client), fault: Fault::NoList }
     }
 }
 
@@ -46,39 +48,47 @@ impl From<PathRefusal> for rustls::Error {
 /// The certificate that has a fault.
 #[derive(Clone, Debug, thiserror::Error)]
 enum Holder {
-    #[error("the client's certificate")]
-    Client,
-    #[error("an intermediate of the client")]
-    Intermediate,
+    #[error("the {0}'s certificate")]
+    Own(TlsSide),
+    #[error("an intermediate of the {0}")]
+    Intermediate(TlsSide),
     #[error("the client's intermediate {0}")]
     Sent(String),
-    #[error("{0} in client_ca")]
-    Listed(String),
+    #[error("{0} in {key}", key = ca_key(*.1))]
+    Listed(String, TlsSide),
+}
+
+/// The configuration key of the file with the listed certificates.
+const fn ca_key(peer: TlsSide) -> &'static str {
+    match peer {
+        TlsSide::Client => "client_ca",
+        TlsSide::Server => "ca",
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     #[error("has a malformed or repeated extension; sign it again")]
     Malformed,
     #[error("has a keyUsage without digitalSignature; sign it again")]
     KeyUsage,
-    #[error("has an nsCertType that does not allow TLS clients; sign it again")]
-    NetscapeType,
-    #[error("may not sign the client's chain, because {0}")]
+    #[error("has an nsCertType that does not allow TLS {0}s; sign it again")]
+    NetscapeType(TlsSide),
+    #[error("may not sign this chain, because {0}")]
     NotACa(NotACa),
-    #[error("has an extendedKeyUsage without clientAuth, so it may not sign for clients")]
-    Purpose,
-    #[error("has an unknown critical extension, so it may not sign for clients")]
+    #[error("has an extendedKeyUsage without {0}Auth, so it may not sign for {0}s")]
+    Purpose(TlsSide),
+    #[error("has an unknown critical extension, so it may not sign")]
     UnknownCritical,
-    #[error("allows fewer intermediates below it (pathlen) than the client's chain has")]
+    #[error("allows fewer intermediates below it (pathlen) than this chain has")]
     PathLength,
-    #[error("may not sign a name in the client's chain, by its nameConstraints")]
+    #[error("may not sign a name in this chain, by its nameConstraints")]
     NameOutside,
     #[error(
-        "has nameConstraints that cannot be applied to a name in the client's chain, such as an otherName or a URI without a host"
+        "has nameConstraints that cannot be applied to a name in this chain, such as an otherName or a URI without a host"
     )]
     NameUnsupported,
-    #[error("expired on {}; add the new CA to client_ca", date(*.0))]
+    #[error("expired on {}; add the new CA to that file", date(*.0))]
     AuthorityExpired(i64),
     #[error("is not valid before {}", date(*.0))]
     AuthorityNotYetValid(i64),
@@ -90,20 +100,21 @@ pub(super) enum Fault {
     NoList,
 }
 
-/// A certificate in `client_ca`.
+/// A certificate in `client_ca` or `ca`.
 #[derive(Debug)]
-pub(super) struct ListedCertificate {
-    pub(super) facts: CertificateFacts,
+pub(crate) struct ListedCertificate {
+    pub(crate) facts: CertificateFacts,
     pub(super) is_self_signed: bool,
     /// The positions of the others that have signed it. A root has none, and neither has an
     /// intermediate whose root is not in the file.
     pub(super) issuers: Vec<usize>,
 }
 
-/// Checks a path whose signatures are valid. `sent` is the client's certificate and then its
+/// Checks a path whose signatures are valid. `sent` is the peer's certificate and then its
 /// intermediates, and the last of them was signed by `listed[anchor]`. `now` is in seconds since
 /// the epoch.
-pub(super) fn check(
+pub(crate) fn check(
+    peer: TlsSide,
     sent: &[&[u8]],
     listed: &[ListedCertificate],
     anchor: usize,
@@ -111,9 +122,10 @@ pub(super) fn check(
 ) -> Result<(), PathRefusal> {
     let mut below = Vec::with_capacity(sent.len() + 1);
     for certificate in sent {
-        let holder = if below.is_empty() { Holder::Client } else { Holder::Intermediate };
+        let is_own = below.is_empty();
+        let holder = if is_own { Holder::Own(peer) } else { Holder::Intermediate(peer) };
         let checked = Profile::read(certificate).ok_or(Fault::Malformed).and_then(|profile| {
-            if below.is_empty() { check_client(&profile) } else { check_issuer(&profile, &below) }?;
+            if is_own { check_own(peer, &profile) } else { check_issuer(peer, &profile, &below) }?;
             Ok(profile)
         });
         below.push(checked.map_err(|fault| PathRefusal { holder, fault })?);
@@ -122,14 +134,15 @@ pub(super) fn check(
     if sent == [&*listed[anchor].facts.der] {
         return Ok(());
     }
-    Ascent { listed, now, below, keys: Vec::new(), steps: 0 }.climb(anchor)
+    Ascent { peer, listed, now, below, keys: Vec::new(), steps: 0 }.climb(anchor)
 }
 
-/// The way up through the certificates of `client_ca`.
+/// The way up through the listed certificates.
 struct Ascent<'a> {
+    peer: TlsSide,
     listed: &'a [ListedCertificate],
     now: i64,
-    /// The path so far, beginning with the client.
+    /// The path so far, beginning with the peer.
     below: Vec<Profile<'a>>,
     /// The keys of its listed certificates.
     keys: Vec<&'a [u8]>,
@@ -141,7 +154,9 @@ impl<'a> Ascent<'a> {
     /// pass, too.
     fn climb(&mut self, at: usize) -> Result<(), PathRefusal> {
         let ListedCertificate { facts, issuers, .. } = &self.listed[at];
-        let refusal = |fault| PathRefusal { holder: Holder::Listed(facts.name.clone()), fault };
+        let peer = self.peer;
+        let refusal =
+            |fault| PathRefusal { holder: Holder::Listed(facts.name.clone(), peer), fault };
         let profile = self.check_listed(facts, issuers.is_empty()).map_err(refusal)?;
         self.below.push(profile);
         self.keys.push(&facts.public_key);
@@ -179,7 +194,7 @@ impl<'a> Ascent<'a> {
         if !is_last && profile.signs_by_key_usage() {
             return Err(Fault::NotACa(NotACa::OnlyByKeyUsage));
         }
-        check_issuer(&profile, &self.below)?;
+        check_issuer(self.peer, &profile, &self.below)?;
         match facts.validity {
             Some((begin, _)) if self.now < begin => Err(Fault::AuthorityNotYetValid(begin)),
             Some((_, end)) if self.now > end => Err(Fault::AuthorityExpired(end)),
@@ -206,25 +221,25 @@ fn above(listed: &[ListedCertificate], at: usize) -> BTreeSet<usize> {
     found
 }
 
-fn check_client(client: &Profile<'_>) -> Result<(), Fault> {
-    if !client.allows_handshakes() {
+fn check_own(peer: TlsSide, own: &Profile<'_>) -> Result<(), Fault> {
+    if !own.allows_handshakes(peer) {
         return Err(Fault::KeyUsage);
     }
-    if client.has_client_type() { Ok(()) } else { Err(Fault::NetscapeType) }
+    if own.has_netscape_type(peer) { Ok(()) } else { Err(Fault::NetscapeType(peer)) }
 }
 
-/// Whether a certificate may sign for any client at all.
-pub(super) fn check_authority(authority: &Profile<'_>) -> Result<(), Fault> {
+/// Whether a certificate may sign for this side at all.
+pub(crate) fn check_authority(peer: TlsSide, authority: &Profile<'_>) -> Result<(), Fault> {
     authority.may_sign().map_err(Fault::NotACa)?;
     if authority.has_unknown_critical {
         return Err(Fault::UnknownCritical);
     }
-    if authority.allows_client_auth() { Ok(()) } else { Err(Fault::Purpose) }
+    if authority.has_purpose(peer) { Ok(()) } else { Err(Fault::Purpose(peer)) }
 }
 
-/// `below` is the path that the issuer has signed, beginning with the client.
-fn check_issuer(issuer: &Profile<'_>, below: &[Profile<'_>]) -> Result<(), Fault> {
-    check_authority(issuer)?;
+/// `below` is the path that the issuer has signed, beginning with the peer.
+fn check_issuer(peer: TlsSide, issuer: &Profile<'_>, below: &[Profile<'_>]) -> Result<(), Fault> {
+    check_authority(peer, issuer)?;
     // A CA's certificate for its own next key neither counts nor has to fit the constraints (RFC
     // 5280 §6.1.3 b, §6.1.4 l).
     let counted = below.iter().enumerate().filter(|(at, one)| *at == 0 || !one.is_self_issued());
@@ -245,9 +260,9 @@ fn check_issuer(issuer: &Profile<'_>, below: &[Profile<'_>]) -> Result<(), Fault
     Ok(())
 }
 
-/// The last second in which each certificate can vouch for a client, by its own expiry and that of
+/// The last second in which each certificate can vouch for a peer, by its own expiry and that of
 /// its issuers.
-pub(super) fn ends(listed: &[ListedCertificate]) -> Vec<i64> {
+pub(crate) fn ends(listed: &[ListedCertificate]) -> Vec<i64> {
     let own = |one: &ListedCertificate| one.facts.validity.map_or(i64::MAX, |(_, end)| end);
     let mut ends: Vec<_> = (0..listed.len())
         .map(|at| if is_top(listed, at) { own(&listed[at]) } else { i64::MIN })

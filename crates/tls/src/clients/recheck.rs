@@ -6,13 +6,14 @@
 
 use super::authorities::{cut_off, with_issuers};
 use super::revocation::{Revocation, RevocationRules, seconds};
+use super::search::{INTERMEDIATES_MAX, PathSearch};
 use super::trust::ClientTrust;
-use super::verifier::{ClientVerifier, INTERMEDIATES_MAX};
 use crate::der;
 use crate::distinguished_name::canonical;
 use crate::files::facts::end_and_issuer_of;
 use crate::files::validity::unix_time;
-use crate::settings::{ClientSettings, CrlExpired};
+use crate::profile::TlsSide;
+use crate::settings::CrlExpired;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use std::cell::Cell;
@@ -23,7 +24,7 @@ use webpki::Error;
 pub(crate) struct RevocationRecheck {
     /// One verifier for each file of CAs. They know no revocation list, so they also find the
     /// paths that lead through revoked CAs.
-    verifiers: Vec<ClientVerifier>,
+    verifiers: Vec<PathSearch>,
     revocation: Revocation,
     rules: RevocationRules,
     /// The canonical names of the revoked CAs in `client_ca`, which clients need not send.
@@ -34,20 +35,18 @@ impl RevocationRecheck {
     pub(super) fn new(
         trusts: &[ClientTrust],
         revocation: Revocation,
-        settings: &ClientSettings,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Self {
         let rules = RevocationRules { crl_expired: CrlExpired::Accept, algorithms };
-        // Ignore `client_intermediates_max`: a connected client may have been verified under a
-        // higher limit, and must still be found if it is revoked.
-        let settings = ClientSettings { intermediates_max: None, ..settings.clone() };
         let mut verifiers = Vec::new();
         let mut revoked_cas = BTreeSet::new();
         for trust in trusts {
             let listed = with_issuers(&trust.authorities.iter().collect::<Vec<_>>(), &algorithms);
             let revoked = cut_off(&listed, &revocation).into_iter();
             revoked_cas.extend(revoked.map(|at| listed[at].facts.subject.clone()));
-            verifiers.push(ClientVerifier::new(listed, Revocation::default(), rules, &settings));
+            // Ignore `client_intermediates_max`: a connected client may have been verified under a
+            // higher limit, and must still be found if it is revoked.
+            verifiers.push(PathSearch::new(TlsSide::Client, listed, algorithms, INTERMEDIATES_MAX));
         }
         Self { verifiers, revocation, rules, revoked_cas }
     }
@@ -81,7 +80,7 @@ impl RevocationRecheck {
     /// path.
     fn judge(
         &self,
-        verifier: &ClientVerifier,
+        verifier: &PathSearch,
         chain: &[CertificateDer<'_>],
         at: UnixTime,
         now: UnixTime,
@@ -106,7 +105,7 @@ impl RevocationRecheck {
 /// A connection outlives its certificates, so its path may only be valid at an earlier time. The
 /// last such time is `now`, or the expiry of a certificate.
 fn last_valid_times(
-    verifier: &ClientVerifier,
+    verifier: &PathSearch,
     chain: &[CertificateDer<'_>],
     now: UnixTime,
 ) -> BTreeSet<i64> {

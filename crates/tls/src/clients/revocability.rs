@@ -6,7 +6,7 @@ use super::path::{self, ListedCertificate};
 use super::revocation::Revocation;
 use crate::files::facts::CertificateFacts;
 use crate::files::report::{FileReport, shortened};
-use crate::profile::Profile;
+use crate::profile::{Profile, TlsSide};
 use crate::settings::CrlMissing;
 
 const ADD_LIST: &str = "add a list for each CA to crl, an empty one if it has revoked nothing";
@@ -54,7 +54,8 @@ pub(super) fn report(
 /// no list either, and need none.
 fn in_service(listed: &[ListedCertificate], now: i64) -> Vec<&CertificateFacts> {
     let signs_clients = |facts: &CertificateFacts| {
-        Profile::read(&facts.der).is_some_and(|profile| path::check_authority(&profile).is_ok())
+        Profile::read(&facts.der)
+            .is_some_and(|profile| path::check_authority(TlsSide::Client, &profile).is_ok())
     };
     let living = listed.iter().zip(path::ends(listed)).filter(|(_, end)| now <= *end);
     living.map(|(one, _)| &one.facts).filter(|facts| signs_clients(facts)).collect()

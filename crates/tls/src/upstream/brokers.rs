@@ -1,10 +1,12 @@
 //! Verifies the certificates of brokers.
 
-use crate::anchors::{Anchors, PeerChain};
+use crate::clients::path::PathRefusal;
+use crate::clients::search::{PathSearch, with_key_of};
 use crate::files::facts::CertificateFacts;
 use crate::files::validity::unix_time;
+use crate::profile::TlsSide;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -20,9 +22,9 @@ pub(crate) struct BrokerVerifier {
     /// `false`: accepts any certificate. Signatures are not verified either, because an unverified
     /// key proves nothing.
     pub(crate) verify: bool,
-    pub(crate) anchors: Anchors,
-    /// The certificates in `ca`.
-    pub(crate) known: Vec<CertificateFacts>,
+    pub(crate) search: PathSearch,
+    /// Whether a broker may have a listed certificate itself, as it may one in `ca`.
+    pub(crate) pins: bool,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -30,11 +32,18 @@ pub(crate) struct BrokerVerifier {
 /// variant.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Unfit(&'static str);
+struct Unfit(String);
 
 impl BrokerVerifier {
     fn known(&self, certificate: &CertificateDer<'_>) -> Option<&CertificateFacts> {
-        self.known.iter().find(|facts| facts.der == *certificate)
+        let mut listed = self.search.listed().iter().map(|one| &one.facts);
+        listed.find(|facts| self.pins && facts.der == *certificate)
+    }
+
+    fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
+        with_key_of(certificate, TlsSide::Server, |own| {
+            verify_server_name(&ParsedCertificate::try_from(own)?, name)
+        })
     }
 
     /// A certificate that is in `ca` itself has to be valid now, and for the server name if it has
@@ -46,7 +55,7 @@ impl BrokerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if !facts.is_before_v3 {
-            match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
+            match Self::verify_name(certificate, name) {
                 Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
                     presented,
                     ..
@@ -100,6 +109,9 @@ fn describe(error: Error) -> Error {
     let Error::InvalidCertificate(CertificateError::Other(other)) = &error else {
         return error;
     };
+    if other.0.is::<PathRefusal>() {
+        return Error::Other(OtherError(Arc::new(Unfit(other.to_string()))));
+    }
     let explanation = match other.0.downcast_ref() {
         Some(webpki::Error::CaUsedAsEndEntity) => {
             "the broker's certificate is a CA's (basicConstraints CA:TRUE); put it into `ca` itself, or sign one without"
@@ -110,7 +122,7 @@ fn describe(error: Error) -> Error {
         }
         _ => return error,
     };
-    Error::Other(OtherError(Arc::new(Unfit(explanation))))
+    Error::Other(OtherError(Arc::new(Unfit(explanation.to_owned()))))
 }
 
 impl ServerCertVerifier for BrokerVerifier {
@@ -128,18 +140,8 @@ impl ServerCertVerifier for BrokerVerifier {
         if let Some(facts) = self.known(end_entity) {
             return Self::verify_known(end_entity, facts, server_name, now);
         }
-        let chain = PeerChain::new(end_entity, intermediates);
-        let signed = self.anchors.verify(chain, &self.algorithms, |chain, anchors, algorithms| {
-            verify_server_cert_signed_by_trust_anchor(
-                &ParsedCertificate::try_from(chain.end_entity)?,
-                anchors,
-                chain.intermediates,
-                now,
-                algorithms,
-            )
-        });
-        signed.map_err(describe)?;
-        verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+        self.search.verify(end_entity, intermediates, now, &|_, _| Ok(())).map_err(describe)?;
+        Self::verify_name(end_entity, server_name)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -149,8 +151,11 @@ impl ServerCertVerifier for BrokerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_signature(message, cert, dss)
-            .unwrap_or_else(|| verify_tls12_signature(message, cert, dss, &self.algorithms))
+        self.verify_signature(message, cert, dss).unwrap_or_else(|| {
+            with_key_of(cert, TlsSide::Server, |cert| {
+                verify_tls12_signature(message, cert, dss, &self.algorithms)
+            })
+        })
     }
 
     fn verify_tls13_signature(
@@ -159,8 +164,11 @@ impl ServerCertVerifier for BrokerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_signature(message, cert, dss)
-            .unwrap_or_else(|| verify_tls13_signature(message, cert, dss, &self.algorithms))
+        self.verify_signature(message, cert, dss).unwrap_or_else(|| {
+            with_key_of(cert, TlsSide::Server, |cert| {
+                verify_tls13_signature(message, cert, dss, &self.algorithms)
+            })
+        })
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

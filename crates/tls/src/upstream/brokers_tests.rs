@@ -152,3 +152,56 @@ fn a_brokers_own_certificate_in_ca_signs_for_no_other_name() {
     assert_eq!(verify(&verifier, listed.der(), "broker-1", IN_2027), Ok(()));
     assert!(verify(&verifier, forged.der(), "broker-2", IN_2027).is_err());
 }
+
+#[test]
+fn the_limits_of_a_ca_in_the_file_apply_to_its_brokers() {
+    use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    type Limit = fn(&mut CertificateParams);
+    let limits: [(Limit, Option<&str>); 5] = [
+        (|root| root.extended_key_usages = vec![ServerAuth], None),
+        (|root| root.not_after = rcgen::date_time_ymd(2026, 6, 1), Some("expired on")),
+        (|root| root.extended_key_usages = vec![ClientAuth], Some("without serverAuth")),
+        (|root| root.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)), Some("pathlen")),
+        (
+            |root| {
+                let permitted_subtrees = vec![rcgen::GeneralSubtree::DnsName("other".into())];
+                let excluded_subtrees = Vec::new();
+                root.name_constraints =
+                    Some(rcgen::NameConstraints { permitted_subtrees, excluded_subtrees });
+            },
+            Some("nameConstraints"),
+        ),
+    ];
+    for (limit, refusal) in limits {
+        let root = Ca::new("root");
+        let mut limited = crate::testing::params("root");
+        limited.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        limit(&mut limited);
+        let limited = limited.self_signed(root.issuer.key()).unwrap();
+        let issuing = Ca::until(2040, "issuing", Some((&root, 1)));
+        let key = KeyPair::generate().unwrap();
+        let broker = params(&["emqx"]).signed_by(&key, &issuing.issuer).unwrap();
+        let verifier = towards(Some(&(limited.pem() + &issuing.pem())));
+        match (verify(&verifier, broker.der(), "emqx", IN_2027), refusal) {
+            (Err(error), Some(cause)) => assert!(error.contains(cause), "{error}"),
+            (verified, _) => assert_eq!(verified.err().as_deref(), refusal),
+        }
+    }
+}
+
+#[test]
+fn a_file_without_a_valid_certificate_locks_all_brokers_out() {
+    let [expired, current] = [2026, 2040].map(|year| Ca::until(year, &year.to_string(), None));
+    let below_expired = Ca::until(2040, "issuing", Some((&expired, 1)));
+    let now = std::time::UNIX_EPOCH + Duration::from_secs(IN_2027);
+    for (cas, lockouts) in
+        [(&[&expired][..], 1), (&[&expired, &below_expired], 1), (&[&expired, &current], 0)]
+    {
+        let mut folder = MemoryFolder::default();
+        folder.write("ca.crt", &cas.iter().map(|ca| ca.pem()).collect::<String>());
+        let ca = Some("ca.crt".into());
+        let settings = OutboundSettings { ca, server_name: None, pair: None, verify: true };
+        let (_, report) = crate::check_outbound(&settings, &folder.files(), now);
+        assert_eq!((report.lockouts.len(), report.warnings.len()), (lockouts, 0));
+    }
+}

@@ -2,21 +2,23 @@
 
 pub(super) mod brokers;
 
-use super::anchors::Anchors;
+use super::clients::authorities::with_issuers;
+use super::clients::path::{self, Fault, ListedCertificate};
+use super::clients::search::{INTERMEDIATES_MAX, PathSearch};
 use super::files::facts::CertificateFacts;
 use super::files::pair::{A_CERTIFICATE, CertificatePair};
 use super::files::pem_file::{ExpectedContent, PemFile};
 use super::files::report::{FileReport, TlsFinding, TlsReport};
-use super::files::{FileDigests, TlsFiles};
-use super::profile::NotACa;
+use super::files::{FileDigests, TlsFiles, validity};
+use super::profile::{Profile, TlsSide};
 use super::settings::PairSettings;
 use arc_swap::ArcSwap;
 use brokers::BrokerVerifier;
 use parking_lot::Mutex;
 use rustls::client::{ClientConfig, KeyShareSelection, KeyShareSelector, Resumption};
-use rustls::crypto::{CryptoProvider, SupportedKxGroup, aws_lc_rs};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup, WebPkiSupportedAlgorithms, aws_lc_rs};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor};
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::SingleCertAndKey;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -24,7 +26,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use tidegate_wire::tls::key_usage::without_record_limit;
 use tidegate_wire::tls::state::{TlsError, TlsState};
-use webpki::anchor_from_trusted_cert;
 
 /// `pools.NAME.tls`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -227,62 +228,79 @@ pub(super) fn verifier(
     provider: &CryptoProvider,
     report: &mut TlsReport,
 ) -> Option<Arc<BrokerVerifier>> {
-    let (anchors, known) = match &settings.ca {
-        _ if !settings.verify => (Vec::new(), Vec::new()),
-        Some(path) => anchors_in(path, files, report)?,
-        None => (systems_anchors(files, report)?, Vec::new()),
+    let algorithms = provider.signature_verification_algorithms;
+    let listed = match &settings.ca {
+        _ if !settings.verify => Vec::new(),
+        Some(path) => listed_in(path, files, &algorithms, report)?,
+        None => with_issuers(&systems_cas(files, report)?.iter().collect::<Vec<_>>(), &algorithms),
     };
     Some(Arc::new(BrokerVerifier {
         verify: settings.verify,
-        anchors: Anchors::new(anchors),
-        known,
-        algorithms: provider.signature_verification_algorithms,
+        search: PathSearch::new(TlsSide::Server, listed, algorithms, INTERMEDIATES_MAX),
+        pins: settings.ca.is_some(),
+        algorithms,
     }))
 }
 
-/// The CAs in a file, and the certificates themselves.
-fn anchors_in(
+/// The certificates in `ca`.
+fn listed_in(
     path: &Path,
     files: &TlsFiles<'_>,
+    algorithms: &WebPkiSupportedAlgorithms,
     report: &mut TlsReport,
-) -> Option<(Vec<TrustAnchor<'static>>, Vec<CertificateFacts>)> {
+) -> Option<Vec<ListedCertificate>> {
     let mut file = FileReport { key: "ca".to_owned(), path, report };
     let pem = PemFile::read(files, &BROKERS_CAS, &mut file)?;
     let known = pem.certificates(&mut file)?;
-    let mut anchors = Vec::new();
-    for facts in &known {
-        match facts.anchor() {
-            Ok(anchor) => match facts.may_sign() {
-                // A CA that is marked only by `keyCertSign` is accepted, as in earlier releases.
-                // Refusing it would cut off all brokers.
-                Ok(()) | Err(NotACa::OnlyByKeyUsage) => anchors.push(anchor),
-                Err(why) => {
-                    let name = &facts.name;
-                    file.note_at(
-                        facts.line,
-                        format_args!("{name} vouches only for itself, because {why}"),
-                    );
-                }
-            },
-            Err(error) => {
-                let message = format_args!("{} cannot be a CA: {error}", facts.name);
-                return file.mistake(Some(facts.line), message);
-            }
-        }
-    }
     if known.is_empty() {
         let found = pem.listed(|_| true);
         return file.mistake(None, format_args!("no certificate in it, but {found}"));
     }
-    Some((anchors, known))
+    for facts in &known {
+        let name = &facts.name;
+        if let Err(error) = facts.anchor() {
+            return file.mistake(Some(facts.line), format_args!("{name} cannot be a CA: {error}"));
+        }
+        let profile = Profile::read(&facts.der).ok_or(Fault::Malformed);
+        match profile.and_then(|profile| path::check_authority(TlsSide::Server, &profile)) {
+            Ok(()) => {}
+            Err(Fault::NotACa(why)) => {
+                file.note_at(
+                    facts.line,
+                    format_args!("{name} vouches only for itself, because {why}"),
+                );
+            }
+            Err(fault) => file.warning(Some(facts.line), format_args!("{name} {fault}")),
+        }
+    }
+    let listed = with_issuers(&known.iter().collect::<Vec<_>>(), algorithms);
+    report_dates(&listed, &mut file);
+    Some(listed)
+}
+
+/// Reports if no certificate in `ca` is valid now. A bundle may well have some that are not, so
+/// only the last one to expire is warned of.
+fn report_dates(listed: &[ListedCertificate], file: &mut FileReport<'_>) {
+    let Some(now) = file.report.now else {
+        return;
+    };
+    let dated = listed.iter().zip(path::ends(listed));
+    let begun = dated.filter(|(one, _)| one.facts.validity.is_none_or(|(begin, _)| begin <= now));
+    if let Some((last, _)) = begun.max_by_key(|(_, end)| *end).filter(|(_, end)| now <= *end) {
+        validity::check(std::slice::from_ref(&last.facts), "", file);
+        return;
+    }
+    let all: Vec<_> = listed.iter().map(|one| one.facts.clone()).collect();
+    let message = format_args!(
+        "no certificate in it is valid now ({}), so all brokers are refused; add the brokers' current CA",
+        validity::listed(&all)
+    );
+    file.lockout(None, message);
 }
 
 /// Operators did not choose the content of this bundle, so unreadable certificates in it are
 /// skipped.
-fn systems_anchors(
-    files: &TlsFiles<'_>,
-    report: &mut TlsReport,
-) -> Option<Vec<TrustAnchor<'static>>> {
+fn systems_cas(files: &TlsFiles<'_>, report: &mut TlsReport) -> Option<Vec<CertificateFacts>> {
     let mut usual = SYSTEMS_CAS.iter().map(Path::new);
     let usual = usual.find_map(|path| files.read(path).ok());
     // The environment adds to the system's CAs, so brokers that were trusted without it stay
@@ -290,14 +308,14 @@ fn systems_anchors(
     let named = files.systems_cas().and_then(|path| files.read(path).ok());
     let content = [usual.unwrap_or_default(), named.unwrap_or_default()].join(&b'\n');
     let certificates = CertificateDer::pem_slice_iter(&content).flatten();
-    let anchor = |der| Some(anchor_from_trusted_cert(&der).ok()?.to_owned());
-    let anchors: Vec<_> = certificates.filter_map(anchor).collect();
-    if anchors.is_empty() {
+    let cas = certificates.filter_map(|der| CertificateFacts::read(0, der.to_vec()).ok());
+    let cas: Vec<_> = cas.filter(|facts| facts.anchor().is_ok()).collect();
+    if cas.is_empty() {
         let path = files.systems_cas().unwrap_or_else(|| Path::new(SYSTEMS_CAS[0]));
         let advice = "this system has no CA certificates (package ca-certificates, or SSL_CERT_FILE); write the file with the CA of the brokers";
         return FileReport { key: "ca".to_owned(), path, report }.mistake(None, advice);
     }
-    Some(anchors)
+    Some(cas)
 }
 
 #[cfg(test)]
