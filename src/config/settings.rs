@@ -189,7 +189,7 @@ pub struct LogSettings {
 /// `[tls]`: what all listeners share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// `tickets`: where a client resumes its TLS session: `shared` (default), `local` or `off`.
+    /// `tickets`: where a client resumes its TLS session: `shared-tls13` (default), `shared`, `local` or `off`.
     pub tickets: TicketMode,
 }
 
@@ -197,6 +197,8 @@ pub struct TlsSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TicketMode {
+    /// Like `shared` with TLS 1.3, and like `local` with TLS 1.2.
+    SharedTls13,
     /// On every instance of the tier, by keys that each derives from `cluster.keys_file`. Without a
     /// cluster the same as `local`.
     Shared,
@@ -211,7 +213,12 @@ impl TlsSettings {
     pub(super) fn ticket_keys(&self, cluster: Option<&cluster::Settings>) -> TicketKeys {
         match (self.tickets, cluster) {
             (TicketMode::Shared, Some(cluster)) => TicketKeys::Shared(cluster.keys.clone()),
-            (TicketMode::Shared, None) | (TicketMode::Local, _) => TicketKeys::Local,
+            (TicketMode::SharedTls13, Some(cluster)) => {
+                TicketKeys::SharedTls13(cluster.keys.clone())
+            }
+            (TicketMode::Shared | TicketMode::SharedTls13, None) | (TicketMode::Local, _) => {
+                TicketKeys::Local
+            }
             (TicketMode::Off, _) => TicketKeys::Off,
         }
     }

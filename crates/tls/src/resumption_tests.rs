@@ -132,6 +132,22 @@ fn a_client_resumes_on_another_instance_of_the_tier() {
 }
 
 #[test]
+fn by_default_only_tls_13_resumes_by_the_secret_of_the_tier() {
+    let secrets = vec![Secret::new("tier".into())];
+    let default =
+        ServerSettings { tickets: TicketKeys::SharedTls13(secrets.clone()), ..settings() };
+    let shared = ServerSettings { tickets: TicketKeys::Shared(secrets), ..settings() };
+    for mode in MODES {
+        let mut fixture = Fixture::new(mode, &default);
+        assert_eq!(fixture.connect(), Ok(HandshakeKind::Full));
+        assert_eq!(fixture.connect(), Ok(HandshakeKind::Resumed));
+        fixture.store = Store::load("mqtts", &shared, &fixture.folder.files()).unwrap();
+        let resumes = fixture.connect() == Ok(HandshakeKind::Resumed);
+        assert_eq!(resumes, mode.0.version == rustls::ProtocolVersion::TLSv1_3, "{mode:?}");
+    }
+}
+
+#[test]
 fn without_tickets_every_handshake_is_a_full_one() {
     let settings = ServerSettings { tickets: TicketKeys::Off, ..settings() };
     for mode in MODES {

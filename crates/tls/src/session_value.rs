@@ -48,13 +48,10 @@ pub(super) fn is_valid_at(session: &[u8], now: u64, authorities: &BTreeMap<Vec<u
 /// session.
 #[expect(clippy::option_option, reason = "no session, and a session without a certificate")]
 fn client_certificates(session: &[u8]) -> Option<Option<&[u8]>> {
-    const VERSION_AND_SUITE_BYTES: usize = 4;
+    const SUITE_BYTES: usize = 2;
     let mut reader = Reader::new(session);
-    if read_flag(&mut reader)? {
-        let name_bytes = reader.u8()?;
-        reader.take(name_bytes.into())?;
-    }
-    reader.take(VERSION_AND_SUITE_BYTES)?;
+    read_version(&mut reader)?;
+    reader.take(SUITE_BYTES)?;
     let secret_bytes = reader.u8()?;
     reader.take(secret_bytes.into())?;
     let _extended_master_secret = read_flag(&mut reader)?;
@@ -62,6 +59,20 @@ fn client_certificates(session: &[u8]) -> Option<Option<&[u8]>> {
         return Some(None);
     }
     read_u24_prefixed(&mut reader).map(Some)
+}
+
+/// Whether the session is one of TLS 1.3. The secret in any other opens the recorded connection.
+pub(super) fn is_tls13(session: &[u8]) -> bool {
+    read_version(&mut Reader::new(session)) == Some([3, 4])
+}
+
+/// Reads the beginning of a session: the server name, and the version.
+fn read_version(reader: &mut Reader<'_>) -> Option<[u8; 2]> {
+    if read_flag(reader)? {
+        let name_bytes = reader.u8()?;
+        reader.take(name_bytes.into())?;
+    }
+    reader.array()
 }
 
 fn read_flag(reader: &mut Reader<'_>) -> Option<bool> {

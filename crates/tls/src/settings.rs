@@ -185,6 +185,9 @@ pub enum MinVersion {
 /// `tls.tickets`: where the keys of session tickets come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TicketKeys {
+    /// `shared-tls13`: secrets of the cluster for TLS 1.3, whose tickets reveal no traffic, and
+    /// [`Self::Local`] for TLS 1.2.
+    SharedTls13(Vec<Secret>),
     /// `shared`: secrets of the cluster, so clients can resume on any instance. They decrypt TLS
     /// 1.2 sessions with such tickets.
     Shared(Vec<Secret>),

@@ -418,7 +418,7 @@ impl metrics::Collector for TlsCollector {
         )?;
         families.counter(
             "tidegate_tls_tickets_unknown",
-            "Session tickets that could not be used: expired, from another tier, or issued under other rules for client certificates",
+            "Session tickets that could not be used: expired, from another tier, of TLS 1.2 from another instance, or issued under other rules for client certificates",
             identities
                 .iter()
                 .map(|(listener, identity)| ([("listener", *listener)], identity.unknown_tickets())),

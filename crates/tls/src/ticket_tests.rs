@@ -24,6 +24,7 @@ fn instance(secrets: &[&str], listener: &str) -> (Keys, Arc<ManualClock>) {
     let secrets = secrets.iter().map(|secret| Secret::new((*secret).into()));
     let keys = Keys {
         secrets: secrets.collect(),
+        of_tls12: None,
         bound_to: Fingerprint::of_listener(listener),
         expiry: SessionExpiry::default(),
         ring: ArcSwap::default(),
@@ -53,6 +54,23 @@ fn a_ticket_is_good_on_every_instance_for_three_hours() {
     }
     assert_eq!(other.unknown.load(Relaxed), 2);
     assert_eq!(u64::from(one.lifetime()), 3 * EPOCH_SECONDS);
+}
+
+#[test]
+fn by_default_the_secret_of_the_tier_opens_no_ticket_of_tls_12() {
+    let of_tls12 = [&[0, 3, 3], &SESSION[3..]].concat();
+    let process = |secret| {
+        let of_tls12 = Some(Box::new(instance(&[secret], "mqtts").0));
+        Keys { of_tls12, ..instance(&["tier"], "mqtts").0 }
+    };
+    let [own, other] = ["own", "other"].map(process);
+    let (shared, _) = instance(&["tier"], "mqtts");
+    for (session, is_shared) in [(SESSION, true), (&of_tls12, false)] {
+        let ticket = own.encrypt(session).unwrap();
+        let opened = [&own, &other, &shared].map(|keys| keys.decrypt(&ticket).is_some());
+        assert_eq!(opened, [true, is_shared, is_shared]);
+        assert_eq!(own.decrypt(&shared.encrypt(session).unwrap()).is_some(), is_shared);
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! the hour, and the [`Fingerprint`] of the client verification. So a ticket is invalid where other
 //! clients are accepted, and survives a reload that only changes the server's certificate. No key
 //! lives longer than a few hours, because a stolen one decrypts TLS 1.2 sessions with its tickets.
+//! For the same reason, those tickets by default use a secret that is in no file.
 
 use super::clients::trust::{ClientTrust, Fingerprint, SessionExpiry};
 use super::session_value;
@@ -55,10 +56,12 @@ impl SessionTickets {
         key_source: &TicketKeys,
         earlier: Option<&Self>,
     ) -> Self {
-        let secrets = match key_source {
-            TicketKeys::Shared(secrets) => secrets.as_slice().into(),
-            TicketKeys::Local => [local_secret().clone()].into(),
-            TicketKeys::Off => [].into(),
+        let local = || Arc::from([local_secret().clone()]);
+        let (secrets, of_tls12) = match key_source {
+            TicketKeys::SharedTls13(secrets) => (secrets.as_slice().into(), Some(local())),
+            TicketKeys::Shared(secrets) => (secrets.as_slice().into(), None),
+            TicketKeys::Local => (local(), None),
+            TicketKeys::Off => ([].into(), None),
         };
         let of_same_trust = earlier.filter(|earlier| earlier.bound_to == trust.fingerprint);
         let cache = of_same_trust.map_or_else(
@@ -70,14 +73,17 @@ impl SessionTickets {
             _ => Arc::new(Sessions { cache: Arc::clone(&cache), expiry: trust.expiry.clone() }),
         };
         let unknown = earlier.map_or_else(Arc::default, |earlier| Arc::clone(&earlier.unknown));
-        let keys = Keys {
+        let keys_of = |secrets| Keys {
             secrets,
+            of_tls12: None,
             bound_to: trust.fingerprint,
             expiry: trust.expiry.clone(),
             ring: ArcSwap::default(),
             clock: Arc::new(DefaultTimeProvider),
             unknown: Arc::clone(&unknown),
         };
+        let of_tls12 = of_tls12.map(|secrets| Box::new(keys_of(secrets)));
+        let keys = Keys { of_tls12, ..keys_of(secrets) };
         Self { bound_to: trust.fingerprint, keys: Arc::new(keys), sessions, cache, unknown }
     }
 
@@ -118,6 +124,8 @@ struct Keys {
     /// The secrets that keys are derived from. The first issues tickets and all open them, so that
     /// a secret can be replaced without invalidating tickets.
     secrets: Arc<[Secret]>,
+    /// Other keys for the sessions of TLS 1.2. `None`: these keys are for both versions.
+    of_tls12: Option<Box<Self>>,
     bound_to: Fingerprint,
     expiry: SessionExpiry,
     ring: ArcSwap<Ring>,
@@ -162,6 +170,20 @@ impl Keys {
         let ring = Arc::new(Ring { epoch, keys: keys.collect() });
         self.ring.store(Arc::clone(&ring));
         ring
+    }
+
+    /// The keys that may seal this session.
+    fn of_session(&self, session: &[u8]) -> &Self {
+        self.of_tls12.as_deref().filter(|_| !session_value::is_tls13(session)).unwrap_or(self)
+    }
+
+    /// A session of TLS 1.2 under a shared key is not resumed if it should have another: the new
+    /// connection would keep the secret that this key reveals.
+    fn open_by_version(&self, ticket: &[u8], now: u64) -> Option<Vec<u8>> {
+        let mut all = std::iter::once(self).chain(self.of_tls12.as_deref());
+        all.find_map(|keys| {
+            keys.open(ticket, now).filter(|session| std::ptr::eq(self.of_session(session), keys))
+        })
     }
 
     fn open(&self, ticket: &[u8], now: u64) -> Option<Vec<u8>> {
@@ -210,7 +232,7 @@ impl ProducesTickets for Keys {
     }
 
     fn encrypt(&self, session: &[u8]) -> Option<Vec<u8>> {
-        let ring = self.ring(now(&*self.clock));
+        let ring = self.of_session(session).ring(now(&*self.clock));
         let key = ring.keys.first()?;
         let mut sealed = session.to_vec();
         let nonce = key.cipher.seal_in_place_append_tag(Aad::from(&key.name), &mut sealed).ok()?;
@@ -219,7 +241,7 @@ impl ProducesTickets for Keys {
 
     fn decrypt(&self, ticket: &[u8]) -> Option<Vec<u8>> {
         let now = now(&*self.clock);
-        let session = self.open(ticket, now);
+        let session = self.open_by_version(ticket, now);
         if session.is_none() {
             self.unknown.fetch_add(1, Relaxed);
         }

@@ -73,16 +73,18 @@ def alert(output):
     return found and found[1]
 
 
-@pytest.mark.parametrize("version", ["tls1_2", "tls1_3"])
-async def test_a_session_resumes_on_any_instance(tier, s_client, version):
-    await s_client(LB, MQTTS, version=version, save="anonymous")
+@pytest.mark.parametrize(("version", "elsewhere"), [("tls1_2", "New"), ("tls1_3", "Reused")])
+async def test_a_session_resumes_on_its_instance_and_with_tls_1_3_on_any(tier, s_client, version, elsewhere):
+    await s_client(TIER[1], MQTTS, version=version, save="anonymous")
     for host in TIER:
-        assert handshake(await s_client(host, MQTTS, version=version, resume="anonymous")) == "Reused"
+        expected = "Reused" if host == TIER[1] else elsewhere
+        assert handshake(await s_client(host, MQTTS, version=version, resume="anonymous")) == expected
     # But not on a listener that requires a certificate.
     assert handshake(await s_client(TIER[1], DEVICES, version=version, certificate="meter-7", resume="anonymous")) == "New"
 
-    await s_client(LB, DEVICES, version=version, certificate="meter-7", save="device")
-    assert handshake(await s_client(TIER[1], DEVICES, version=version, certificate="meter-7", resume="device")) == "Reused"
+    await s_client(TIER[1], DEVICES, version=version, certificate="meter-7", save="device")
+    for host, expected in ((TIER[1], "Reused"), (TIER[2], elsewhere)):
+        assert handshake(await s_client(host, DEVICES, version=version, certificate="meter-7", resume="device")) == expected
 
     await tier[1].command("reload")
     assert handshake(await s_client(TIER[1], MQTTS, version=version, resume="anonymous")) == "Reused"

@@ -1,4 +1,4 @@
-"""Common clients resume their sessions on other instances, also of RELEASED, and their handshakes take one round trip."""
+"""Common clients resume their sessions, with TLS 1.3 also on other instances and on RELEASED, and their handshakes take one round trip."""
 
 import contextlib
 import json
@@ -31,15 +31,16 @@ WSS_PORTS = {Version.TLS_1_2: 8085, Version.TLS_1_3: Transport.WSS.value}
 class Move:
     name: str
     hosts: tuple[str, str]
-    must_resume: bool = True
+    resumes_with: tuple[Version, ...] = (Version.TLS_1_3,)
 
 
 MOVES = (
+    Move("to the same instance", (ONE, ONE), resumes_with=(Version.TLS_1_2, Version.TLS_1_3)),
     Move("to another instance", (ONE, OTHER)),
     Move("to RELEASED", (ONE, RELEASED)),
     Move("from RELEASED", (RELEASED, ONE)),
     # It shows that the check can tell a full handshake from a resumed one.
-    Move("to an instance with other keys", (STRANGER, ONE), must_resume=False),
+    Move("to an instance with other keys", (STRANGER, ONE), resumes_with=()),
 )
 
 # Connects to each of the hosts in turn, with this version.
@@ -104,7 +105,7 @@ async def _moves(name: str, client: Client, moves: Sequence[Move]) -> list[bool]
                 verdicts.append(_report(False, f"{name}, TLS {version}, {move.name}: {visit.error or 'another version'}"))
                 continue
             text = f"{name}, TLS {version}, {move.name}: {'resumed' if choice.is_resumed else 'full handshake'}"
-            verdicts.append(_report(choice.is_resumed == move.must_resume, text))
+            verdicts.append(_report(choice.is_resumed == (version in move.resumes_with), text))
     return verdicts
 
 
