@@ -135,6 +135,7 @@ REFUSED = [
     ({"certificate": {"enabled": True}}, "issuerRef"),
     ({"podMonitor": {"enabled": True}, "serviceMonitor": {"enabled": True}}, "enable one"),
     ({"readToken": True} | RELEASED_VALUES["configuration of one's own"], "read.token"),
+    ({"serviceMonitor": {"enabled": True}} | RELEASED_VALUES["configuration of one's own"], "read.token"),
     ({"readToken": True, "settings": {"admin": {"token_file": "/own/token"}}}, "read.token"),
 ]
 

@@ -84,10 +84,14 @@ def released_values(sets: dict[str, Json]) -> Iterator[str]:
     for name, values in sets.items():
         old = render_released(values)
         wanted = configuration(old)
-        # The one intended change: EMQX's own check no longer takes a starting node for a started one.
+        # An intended change: EMQX's own check no longer takes a starting node for a started one.
         health = wanted.get("pools", {}).get("emqx", {}).get("health", {})
         if "config" not in values and health == {"probe": "http", "interval": "2s"}:
             health["fallback_path"] = "/api/v5/status"
+        # Another: a monitor gets the token that only reads.
+        for monitor in of_kind(old, "PodMonitor").values():
+            monitor["spec"]["podMetricsEndpoints"][0]["authorization"]["credentials"]["key"] = "read.token"
+            wanted["admin"] |= {"token_file": "/etc/tidegate/secrets/read.token", "write_token_file": wanted["admin"]["token_file"]}
         del old["ConfigMap/edge" if "fullnameOverride" in values else "ConfigMap/tidegate"]
         for workload in (of_kind(old, "Deployment") | of_kind(old, "DaemonSet")).values():
             # The name of the ConfigMap has the checksum now.
@@ -254,16 +258,15 @@ def monitoring() -> Iterator[str]:
 
 
 def tokens() -> Iterator[str]:
-    """With readToken, Prometheus gets the token that only reads. admin.token always writes, and commands in the pods use it."""
+    """A monitor gets the token that only reads, whatever readToken says. admin.token writes, and commands in the pods use it."""
     admin, read = "/etc/tidegate/secrets/admin.token", "/etc/tidegate/secrets/read.token"
     monitors = (("podMonitor", "PodMonitor", "podMetricsEndpoints"), ("serviceMonitor", "ServiceMonitor", "endpoints"))
-    for values, key, files in (
-        ({}, "admin.token", {"token_file": admin}),
-        ({"readToken": True}, "read.token", {"token_file": read, "write_token_file": admin}),
-    ):
+    for values in ({}, {"readToken": False}, {"readToken": True}):
         for value, kind, endpoints in monitors:
             objects = render(values | {value: {"enabled": True}})
-            yield from lost([{"authorization": {"credentials": {"key": key}}}], objects[f"{kind}/tidegate"]["spec"][endpoints], kind)
-            yield from lost(files, configuration(objects)["admin"], "admin")
+            yield from lost(
+                [{"authorization": {"credentials": {"key": "read.token"}}}], objects[f"{kind}/tidegate"]["spec"][endpoints], kind
+            )
+            yield from lost({"token_file": read, "write_token_file": admin}, configuration(objects)["admin"], "admin")
             (container,) = objects["Deployment/tidegate"]["spec"]["template"]["spec"]["containers"]
             yield from lost([{"name": "TIDEGATE_TOKEN_FILE", "value": admin}], container["env"], "env")

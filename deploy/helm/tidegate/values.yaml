@@ -62,8 +62,8 @@ certificate:
 
 # A Secret with gossip.keys and admin.token.
 secretName: tidegate
-# Also accept read.token of that Secret, which can change nothing, and give it to Prometheus instead of admin.token. Set it with
-# podMonitor or serviceMonitor. It is off by default because a Secret that you or an earlier chart created may lack that key.
+# Also accept read.token of that Secret, which can change nothing, for a Prometheus that you set up yourself. podMonitor and
+# serviceMonitor always use that token.
 readToken: false
 # `helm install` creates the Secrets tidegate and tidegate-tls (self-signed) if they are used and missing. It never creates one with
 # another name. Nothing else creates, changes or deletes them: not an upgrade, a rollback, an uninstall or `helm template`.
@@ -142,7 +142,7 @@ autoscaling:
   maxReplicas: 10
   targetCPUUtilizationPercentage: 60
 
-# For the Prometheus operator: one of the two monitors, and the alerts. Also set readToken.
+# For the Prometheus operator: one of the two monitors, and the alerts. The Secret needs read.token.
 # By default, kube-prometheus-stack only loads them with `labels: {release: NAME}`, where NAME is its own Helm release.
 podMonitor:
   enabled: false

@@ -56,9 +56,11 @@
 {{- $probe := default (ternary "http" "mqtt" (empty $brokers.name)) $brokers.probe -}}
 admin:
   bind: "{{ include "tidegate.adminHost" . }}:9090"
-  token_file: /etc/tidegate/secrets/{{ include "tidegate.monitorToken" . }}
-  {{- if .Values.readToken }}
+  {{- if include "tidegate.hasReadToken" . }}
+  token_file: /etc/tidegate/secrets/read.token
   write_token_file: /etc/tidegate/secrets/admin.token
+  {{- else }}
+  token_file: /etc/tidegate/secrets/admin.token
   {{- end }}
 dns: {ttl_ceiling: 5s}
 limits: {max_connections: {{ int .Values.maxConnections }}}

@@ -43,9 +43,9 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- if and .Values.hostNetwork (not .Values.podMonitor.enabled) (not (.Values.serviceMonitor).enabled) -}}127.0.0.1{{- else -}}{{ include "tidegate.anyHost" . }}{{- end -}}
 {{- end -}}
 
-{{/* The key of the Secret that Prometheus gets. */}}
-{{- define "tidegate.monitorToken" -}}
-{{- if .Values.readToken -}}read.token{{- else -}}admin.token{{- end -}}
+{{/* Not empty if the instances accept read.token. A monitor gets no other token. */}}
+{{- define "tidegate.hasReadToken" -}}
+{{- if or .Values.readToken .Values.podMonitor.enabled (.Values.serviceMonitor).enabled -}}true{{- end -}}
 {{- end -}}
 
 {{- define "tidegate.probeHost" -}}

@@ -54,7 +54,7 @@ linkerd.io/inject: disabled
 {{- include "tidegate.merge" (list $security (default dict .Values.securityContext)) }}
 {{- /* Commands in `kubectl exec` need no options. */}}
 {{- $admin := default dict (.Values.settings).admin }}
-{{- $token := coalesce $admin.write_token_file (and (not .Values.readToken) $admin.token_file) "/etc/tidegate/secrets/admin.token" }}
+{{- $token := coalesce $admin.write_token_file (and (not (include "tidegate.hasReadToken" .)) $admin.token_file) "/etc/tidegate/secrets/admin.token" }}
 {{- $variables := dict "TIDEGATE_CONFIG" "/etc/tidegate/config/tidegate.toml" "TIDEGATE_TOKEN_FILE" $token }}
 {{- range .Values.env }}{{ $_ := unset $variables .name }}{{ end -}}
 image: "{{ $image.repository }}{{ with $image.digest }}@{{ . }}{{ else }}:{{ default $.Chart.AppVersion $image.tag }}{{ end }}"

@@ -1,6 +1,6 @@
 {{- $config := include "tidegate.config" . }}
-{{- if and .Values.readToken (not (and (contains "secrets/read.token" $config) (contains "write_token_file" $config))) }}
-{{- fail "readToken: [admin] in config or settings needs token_file = \"/etc/tidegate/secrets/read.token\" and a write_token_file" }}
+{{- if and (include "tidegate.hasReadToken" .) (not (and (contains "secrets/read.token" $config) (contains "write_token_file" $config))) }}
+{{- fail "with a monitor or readToken, [admin] in config or settings needs token_file = \"/etc/tidegate/secrets/read.token\" and a write_token_file" }}
 {{- end }}
 {{- if .Values.podMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
@@ -22,7 +22,7 @@ spec:
     - port: admin
       interval: {{ .Values.podMonitor.interval }}
       authorization:
-        credentials: {name: {{ .Values.secretName }}, key: {{ include "tidegate.monitorToken" . }}}
+        credentials: {name: {{ .Values.secretName }}, key: read.token}
       # The operator puts the port's name into the label `endpoint`, in which tidegate names the broker.
       relabelings:
         - {action: labeldrop, regex: endpoint}
@@ -50,7 +50,7 @@ spec:
     - port: admin
       interval: {{ default "15s" .Values.serviceMonitor.interval }}
       authorization:
-        credentials: {name: {{ .Values.secretName }}, key: {{ include "tidegate.monitorToken" . }}}
+        credentials: {name: {{ .Values.secretName }}, key: read.token}
       # The operator puts the port's name into the label `endpoint`, in which tidegate names the broker.
       relabelings:
         - {action: labeldrop, regex: endpoint}
