@@ -3,7 +3,7 @@
 #
 # From 5.9 on, EMQX forms no cluster without a licence, so use one node, 5.8, or a licence (docs/emqx.md).
 #
-# The nodes have the settings of deploy/compose.yaml, which explains them, and the instances use its configuration file.
+# deploy/compose.yaml explains the settings of the nodes, and the instances use its configuration file.
 # EMQX's dashboard is at http://127.0.0.1:18084, because a broker on this host may have port 18083.
 
 x-node: &node

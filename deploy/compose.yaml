@@ -24,9 +24,9 @@ x-emqx-settings: &emqx-settings
   EMQX_NAME: emqx
   EMQX_CLUSTER__DISCOVERY_STRATEGY: static
   EMQX_CLUSTER__STATIC__SEEDS: "[emqx@node1.emqx.internal,emqx@node2.emqx.internal,emqx@node3.emqx.internal]"
-  # The shared secret of the nodes. Set your own, although their ports are not published.
-  EMQX_NODE__COOKIE: "${EMQX_COOKIE:-only-for-trying-out}"
-  EMQX_DASHBOARD__DEFAULT_PASSWORD: "${EMQX_DASHBOARD_PASSWORD:-public}"
+  # The shared secret of the nodes. scripts/gen-certs.sh writes it and the passwords into .env.
+  EMQX_NODE__COOKIE: "${EMQX_COOKIE:?run scripts/gen-certs.sh --containers}"
+  EMQX_DASHBOARD__DEFAULT_PASSWORD: "${EMQX_DASHBOARD_PASSWORD:?run scripts/gen-certs.sh --containers}"
   # With this, the EMQX listener only accepts connections from the tier.
   EMQX_LISTENERS__TCP__DEFAULT__PROXY_PROTOCOL: "true"
 
@@ -85,9 +85,9 @@ services:
       timeout: 2s
       retries: 2
     ports:
-      # Open to other hosts. EMQX accepts every client until you give it an authenticator.
-      - "1883-1892:1883"
-      - "8883-8892:8883"
+      # EMQX accepts every client until you give it an authenticator. Then set this variable to let other hosts in.
+      - "${TIDEGATE_MQTT_ADDRESS:-127.0.0.1}:1883-1892:1883"
+      - "${TIDEGATE_MQTT_ADDRESS:-127.0.0.1}:8883-8892:8883"
       - "127.0.0.1:9090-9099:9090"
 
   # The engine picks other ports from the ranges above at each start. This forwarder gives clients on the host ports that stay.
@@ -126,7 +126,7 @@ services:
     restart: unless-stopped
     logging: *logging
     environment:
-      GF_SECURITY_ADMIN_PASSWORD: "${GRAFANA_PASSWORD:-admin}"
+      GF_SECURITY_ADMIN_PASSWORD: "${GRAFANA_PASSWORD:?run scripts/gen-certs.sh --containers}"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/tidegate.json
     volumes:
       - ./grafana/provisioning:/etc/grafana/provisioning:ro
@@ -136,8 +136,7 @@ services:
 
 secrets:
   admin.token: {file: ./secrets/admin.token}
-  # scripts/gen-certs.sh sets the variable in .env. The default serves a directory of version 0.2, which has no read.token.
-  read.token: {file: "./secrets/${TIDEGATE_READ_TOKEN_NAME:-admin.token}"}
+  read.token: {file: ./secrets/read.token}
   gossip.keys: {file: ./secrets/gossip.keys}
   server.crt: {file: ./secrets/server.crt}
   server.key: {file: ./secrets/server.key}

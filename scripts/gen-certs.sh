@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Creates the secrets of deploy/compose.yaml in deploy/secrets: a CA, a server certificate, gossip keys and two tokens.
+# Its passwords go into deploy/.env.
 #   ./scripts/gen-certs.sh [--containers] [--directory DIR] [NAME ...]     names and addresses of the certificate; default: localhost 127.0.0.1
 #
 # --containers  makes keys and tokens readable for containers, which run as another user; otherwise only their owner can read them
@@ -58,9 +59,12 @@ if [ ! -e read.token ]; then
     openssl rand -hex 32 >read.token.new
     mv read.token.new read.token
 fi
-# Compose cannot test whether a file exists, so compose.yaml only uses read.token if this variable names it.
-if [ "$folder" = deploy/secrets ] && ! grep -qs '^TIDEGATE_READ_TOKEN_NAME=' ../.env; then
-    (umask 022 && printf '\nTIDEGATE_READ_TOKEN_NAME=read.token\n' >>../.env)
+if [ "$folder" = deploy/secrets ]; then
+    for name in EMQX_COOKIE EMQX_DASHBOARD_PASSWORD GRAFANA_PASSWORD; do
+        # The line break ends a last line that has none.
+        grep -qs "^$name=." ../.env || printf '\n%s=%s\n' "$name" "$(openssl rand -hex 16)" >>../.env
+    done
+    chmod 0600 ../.env
 fi
 chmod 0644 server.crt ca.crt
 # The containers read these files as user 65532. Other users of the host cannot open the folder. Only the owner can read the CA's key.

@@ -71,7 +71,7 @@ broker_image "$state"
 clients_image "$state"
 
 section "cluster"
-$COMPOSE --file deploy/compose.yaml --profile observe config --quiet
+EMQX_COOKIE=unused EMQX_DASHBOARD_PASSWORD=unused GRAFANA_PASSWORD=unused $COMPOSE --file deploy/compose.yaml --profile observe config --quiet
 mkdir -p "$TIDEGATE_TEST_CONFIG"
 install -m 0644 scripts/testbed/containers/tidegate.toml "$TIDEGATE_TEST_CONFIG/tidegate.toml"
 head -c 32 /dev/urandom | base64 >"$TIDEGATE_TEST_CONFIG/gossip.keys"

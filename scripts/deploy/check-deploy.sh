@@ -38,6 +38,12 @@ for wanted in 600 "644 --containers"; do
     modes=$(cd "$copy/deploy/secrets" && stat -c %a server.key gossip.keys admin.token | sort -u)
     [ "$modes" = "$1" ] || { echo "gen-certs.sh ${*:2}: keys have mode $modes and not $1" >&2 && exit 1; }
 done
+[ "$(stat -c %a "$copy/deploy/.env")" = 600 ] || { echo "gen-certs.sh: other users can read the passwords" >&2 && exit 1; }
+# deploy/compose.yaml has no passwords of its own.
+set -a
+# shellcheck disable=SC1091 # The script has just written it.
+. "$copy/deploy/.env"
+set +a
 
 for files in compose.yaml "compose.yaml --file compose.emqx.yaml" deploy/compose.yaml "deploy/compose.yaml --profile observe" \
     deploy/compose.test.yaml "deploy/compose.yaml --file deploy/compose.test.yaml"; do

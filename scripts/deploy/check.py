@@ -351,6 +351,12 @@ def check_compose(tidegate):
     for name, service in yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"].items():
         if "max-size" not in service.get("logging", {}).get("options", {}):
             miss(f"deploy/compose.yaml: the log of {name} grows without a limit")
+        for port in service.get("ports", []):
+            if not re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", port).startswith("127.0.0.1:"):
+                miss(f"deploy/compose.yaml: other hosts reach {port} of {name}")
+        for key, value in service.get("environment", {}).items():
+            if re.search("PASSWORD|COOKIE", key) and not re.fullmatch(r"\$\{\w+:\?.*\}", value):
+                miss(f"deploy/compose.yaml: {key} of {name} is the same for everybody")
     for file in (
         "deploy/compose/tidegate.toml",
         "deploy/compose/entry.toml",

@@ -267,13 +267,8 @@ def test_the_nodes_of_the_deployment_keep_their_names(deployment: Checkout) -> N
     assert "container name" in deployment.run(f"{DEPLOY} up -d --scale emqx=5 emqx", status=1)
 
 
-def test_the_deployment_takes_secrets_without_a_read_token_and_can_gain_one(deployment):
-    deployment.run(f"rm deploy/secrets/read.token deploy/.env && {DEPLOY} --profile observe up -d")
-    admin = deployment.read("deploy/secrets/admin.token")
-    wait("Prometheus scrapes all instances", PATIENCE_S, lambda: scraped_instances() == 3)
-    http(19090, "/api/v1/bans?cidr=203.0.113.0/24&for=1m", admin, "POST")
-
-    deployment.run(f"./scripts/gen-certs.sh --containers && {DEPLOY} --profile observe up -d --force-recreate tidegate prometheus")
-    assert token_of_prometheus(deployment) != admin == deployment.read("deploy/secrets/admin.token")
-    bans = f"{DEPLOY} exec -T tidegate /tidegate bans --token-file /run/secrets/read.token || true"
-    wait("the new token reads the stored ban", PATIENCE_S, lambda: "203.0.113.0/24" in deployment.run(bans))
+def test_the_deployment_does_not_start_without_passwords_of_its_own(deployment: Checkout) -> None:
+    first = deployment.read("deploy/.env")
+    assert "gen-certs.sh" in deployment.run(f"rm deploy/.env && {DEPLOY} config", status=1)
+    deployment.run(f"./scripts/gen-certs.sh --containers && {DEPLOY} config")
+    assert set(deployment.read("deploy/.env").split()).isdisjoint(first.split())

@@ -36,6 +36,7 @@ class Lab:
         self._devices: list[asyncio.Task[None]] = []
         self._connected: set[int] = set()
         self._stolen: Process | None = None
+        self._with_open_listeners: dict[Path, str] = {}
         # What has happened before the first command of a section, by its heading.
         self.preparations: dict[str, Callable[[Section], Awaitable[None]]] = {
             "Connect clients": self._connect_devices,
@@ -43,6 +44,8 @@ class Lab:
             "High availability with DNS round-robin": self._list_brokers_again,
             "Built-in DNS failover": self._add_tables,
             "Require client certificates": self._add_device_listener,
+            "Close the other listeners": self._remove_open_listeners,
+            "Serve old devices": self._restore_open_listeners,
             "Change the configuration": self._add_tables,
             "Add a WebSocket listener": self._add_tables,
             "Lock out a device": self._connect_stolen_device,
@@ -112,6 +115,15 @@ class Lab:
     async def _add_device_listener(self, section: Section) -> None:
         (self._folder / "devices.cnf").write_text(section.blocks["ini"])
         await self._add_tables(section)
+
+    async def _remove_open_listeners(self, _: Section) -> None:
+        self._with_open_listeners = {file: file.read_text() for file in map(self._file, INSTANCES)}
+        self._edit_all(r'^\[\[listeners\]\]\nname = "mqtt"\n(?:.+\n)+', "")
+
+    async def _restore_open_listeners(self, _: Section) -> None:
+        for file, text in self._with_open_listeners.items():
+            file.write_text(text)
+        await self._shell.output_of("tidegate reload --all")
 
     async def _connect_stolen_device(self, _: Section) -> None:
         """mosquitto_sub reconnects by itself."""

@@ -1,8 +1,9 @@
 //! Decides the names, addresses and ports of the instances.
 //!
 //! An instance listens on the address that it was given, so that several can share a host. With a
-//! host name, or without `--tier`, it listens on all IPv4 addresses. Each port is the first one
-//! from its default, plus the offset, that is free for all instances.
+//! host name, or without `--tier`, it listens on all IPv4 addresses, unless that would open brokers
+//! on loopback to the network. Each port is the first one from its default, plus the offset, that is
+//! free for all instances.
 
 use super::host::{BrokerAddress, HostAddress};
 use socket2::{Domain, Socket, Type};
@@ -56,6 +57,9 @@ pub(super) struct PlannedInstance {
     pub(super) name: Option<String>,
     /// Where members, operators and the first client reach the instance.
     pub(super) host: HostAddress,
+    /// No address was given, and all brokers are on loopback. Such brokers often accept anybody,
+    /// because only this host reaches them.
+    pub(super) stays_local: bool,
 }
 
 impl PlannedInstance {
@@ -75,15 +79,16 @@ impl PlannedInstance {
     pub(super) fn bind_ip(&self, purpose: PortUse) -> IpAddr {
         let is_for_clients = matches!(purpose, PortUse::Mqtt | PortUse::Tls);
         match self.host {
-            HostAddress::Ip(ip) if self.name.is_some() || !is_for_clients => ip,
+            HostAddress::Ip(ip) if self.name.is_some() || self.stays_local || !is_for_clients => ip,
             _ => Ipv4Addr::UNSPECIFIED.into(),
         }
     }
 
     /// Whether a broker would have this address of the instance, running or not.
     fn collides(&self, bind: SocketAddr, broker: &BrokerAddress) -> bool {
-        let is_on_host =
-            broker.host == self.host || bind.ip().is_unspecified() && broker.host.is_loopback();
+        // The operator may open a local instance to all addresses.
+        let may_be_everywhere = bind.ip().is_unspecified() || self.stays_local;
+        let is_on_host = broker.host == self.host || may_be_everywhere && broker.host.is_loopback();
         is_on_host && broker.port == bind.port()
     }
 }
@@ -111,10 +116,13 @@ impl TierPlan {
         let member = |(host, number): (&HostAddress, u32)| PlannedInstance {
             name: Some(format!("lb-{number}")),
             host: host.clone(),
+            stays_local: false,
         };
         let mut instances: Vec<_> = tier.iter().zip(1..).map(member).collect();
         if instances.is_empty() {
-            instances.push(PlannedInstance { name: None, host: HostAddress::LOOPBACK });
+            let stays_local =
+ !brokers.is_empty() && brokers.iter().all(|broker| broker.host.is_loopback());
+            instances.push(PlannedInstance { name: None, host: HostAddress::LOOPBACK, stays_local });
         }
         let mut ports = [0; 4];
         for (purpose, chosen) in PortUse::ALL.into_iter().zip(&mut ports) {
@@ -214,10 +222,26 @@ mod tests {
     }
 
     #[test]
+    fn brokers_on_loopback_are_opened_only_to_an_address_that_was_given() {
+        for (tier, broker, expected) in [
+            ("", "localhost:1", "127.0.0.1"),
+            ("", "127.0.0.7:1", "127.0.0.1"),
+            ("", "[::1]:1", "127.0.0.1"),
+            ("", "10.0.0.11:1", "0.0.0.0"),
+            ("10.0.0.5", "localhost:1", "10.0.0.5"),
+        ] {
+            let plan = plan(tier, broker, &[]).unwrap();
+            for purpose in [PortUse::Mqtt, PortUse::Tls] {
+                assert_eq!(plan.instances[0].bind_ip(purpose).to_string(), expected, "{broker}");
+            }
+        }
+    }
+
+    #[test]
     fn ports_of_brokers_and_other_programs_are_left_to_them() {
         for (tier, broker, in_use, ports) in [
             ("", "localhost:1883", &[][..], [1884, 8883, 9090, 7946]),
-            ("", "localhost:1883", &["0.0.0.0:1884", "127.0.0.1:9090"], [1885, 8883, 9091, 7946]),
+            ("", "localhost:1883", &["127.0.0.1:1884", "127.0.0.1:9090"], [1885, 8883, 9091, 7946]),
             ("127.0.0.2", "localhost:1883", &[], [1883, 8883, 9090, 7946]),
             ("10.0.0.5,10.0.0.6", "10.0.0.6:1883", &["10.0.0.5:7946"], [1884, 8883, 9090, 7947]),
             ("a.example", "a.example:1883", &["0.0.0.0:8883"], [1884, 8883, 9090, 7946]),

@@ -14,6 +14,9 @@ use tidegate_import::EmqxCheck;
 const UPGRADE: &str = "To upgrade an instance, start the new binary with the same command while the old one runs.\n\
                        Clients without TLS stay connected, and those with TLS reconnect once.\n";
 
+const OPENING: &str = "The listeners are on 127.0.0.1, like the brokers. To let other hosts in, first make sure that the\n\
+                       brokers demand a login, and then write 0.0.0.0 into the bind of each listener.\n";
+
 const LIMITS: &str = "Limits now apply to the whole tier: max_connections of a pool or broker, and source of a listener.\n\
                       If several balancers each had such a limit, write their sum.\n";
 
@@ -86,6 +89,7 @@ pub(super) fn next_steps(
         Some(first_look(plan, folder)),
         Some(UPGRADE.to_owned()),
         Some(ports(plan, imported)),
+        plan.instances[0].stays_local.then(|| OPENING.to_owned()),
         records(plan, name),
         name.map(|name| name_server(plan, name)),
     ];
