@@ -1,5 +1,6 @@
 # A tier of three in the namespace where EMQX runs. Create the secrets first:
 #
+#   umask 077
 #   docker run --rm tidegate:latest keygen > gossip.keys; openssl rand -hex 32 > admin.token; openssl rand -hex 32 > read.token
 #   kubectl create secret generic tidegate --from-file=gossip.keys --from-file=admin.token --from-file=read.token
 #   kubectl create secret tls tidegate-tls --cert=server.crt --key=server.key      # or let cert-manager make it

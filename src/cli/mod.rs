@@ -82,7 +82,7 @@ enum Command {
     Check(CheckArgs),
     /// Convert a configuration of HAProxy, NGINX or ingress-nginx, and print the result
     Import(import::ImportArgs),
-    /// Generate a key that encrypts the gossip of a tier
+    /// Generate a gossip key or a token for the admin API
     Keygen {
         /// New file for the key, with mode 0600 [default: print the key]
         file: Option<PathBuf>,

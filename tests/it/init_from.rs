@@ -176,6 +176,15 @@ fn only_pools_of_mqtt_without_an_http_check_get_the_check_for_emqx() {
     let mode = folder.path().join("tier/lb-2.toml").metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
+    // So is one with a query in the path of a check, which may hold a key.
+    for (path, is_secret) in [("/up", false), ("/up?key=1", true)] {
+        let source = format!(
+            "listen mqtt\n  bind :1883\n  option httpchk GET {path}\n  server a 10.0.0.11:1883 check port 8080\n"
+        );
+        let (steps, _) = init_from(&Folder::new(), &source, TIER);
+        assert_eq!(steps.contains("a password, a header or a query"), is_secret, "{steps}");
+    }
+
     let unusual = PLAIN.replace("1883", "4711");
     let (_, settings) = init_from(&Folder::new(), &unusual, &format!("--emqx {TIER}"));
     assert_eq!(settings["pools"]["mqtt"]["health"]["probe"], "http");

@@ -129,7 +129,12 @@ impl<'f> ImportedTables<'f> {
     /// Whether a health check has a password or a header, which may hold one.
     pub fn has_secret(&self) -> bool {
         let keys = ["health.password", "health.headers"];
-        self.0.pools.iter().any(|pool| keys.iter().any(|key| pool.settings.has(key)))
+        self.0.pools.iter().any(|pool| {
+            let path = pool.settings.get("health.path").and_then(TomlValue::text);
+            // A query may have a key in it.
+            keys.iter().any(|key| pool.settings.has(key))
+                || path.is_some_and(|path| path.contains('?'))
+        })
     }
 
     /// Gives the listeners these addresses, in the order of [`Self::listeners`].

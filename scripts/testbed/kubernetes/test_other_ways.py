@@ -28,8 +28,8 @@ async def create_secrets(site):
 
 async def add_read_token(site):
     """Runs the command of the manual."""
-    (options,) = re.findall(r"^kubectl (patch secret .*)", (brokers.ROOT / "docs/kubernetes.md").read_text(), re.MULTILINE)
-    await run("sh", "-c", f"kubectl --namespace {site.namespace.name} {options}")
+    (command,) = re.findall(r".*kubectl patch secret .*", (brokers.ROOT / "docs/kubernetes.md").read_text())
+    await run("sh", "-c", command.replace("kubectl", f"kubectl --namespace {site.namespace.name}"))
 
 
 async def assert_only_the_admin_token_writes(site):

@@ -52,7 +52,7 @@ pub(super) struct ImportSummary {
     pub(super) lists: Vec<String>,
     /// The files of the source that the configuration names.
     pub(super) needed_files: BTreeSet<String>,
-    /// The configuration has a password or a header of a health check.
+    /// The configuration has a password, a header or a query of a health check.
     pub(super) has_secret: bool,
 }
 

@@ -121,8 +121,12 @@ impl TierPlan {
         let mut instances: Vec<_> = tier.iter().zip(1..).map(member).collect();
         if instances.is_empty() {
             let stays_local =
- !brokers.is_empty() && brokers.iter().all(|broker| broker.host.is_loopback());
-            instances.push(PlannedInstance { name: None, host: HostAddress::LOOPBACK, stays_local });
+                !brokers.is_empty() && brokers.iter().all(|broker| broker.host.is_loopback());
+            instances.push(PlannedInstance {
+                name: None,
+                host: HostAddress::LOOPBACK,
+                stays_local,
+            });
         }
         let mut ports = [0; 4];
         for (purpose, chosen) in PortUse::ALL.into_iter().zip(&mut ports) {

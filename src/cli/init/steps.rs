@@ -100,7 +100,9 @@ fn written(plan: &TierPlan, folder: &FolderNames, imported: Option<&ImportSummar
     let files: Vec<_> = plan.instances.iter().map(PlannedInstance::file).collect();
     let mut out = format!("Written to {}:\n  {}", folder.here, files.join(", "));
     if imported.is_some_and(|imported| imported.has_secret) {
-        out.push_str(": only you can read them, because a health check has a password or a header");
+        out.push_str(
+            ": only you can read them, because a health check has a password, a header or a query",
+        );
     }
     if let Some(imported) = imported.filter(|imported| !imported.lists.is_empty()) {
         write!(out, "\n  {}: the addresses of the access rules", imported.lists.join(", ")).ok();

@@ -4,7 +4,9 @@
 use crate::config::Config;
 use crate::running::folders::folder;
 use serde::{Deserialize, Serialize};
+use std::fs::File;
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,7 +141,10 @@ impl OrderFile {
         let saved =
             SavedOrders { cluster: self.cluster.clone(), saved_ms: wall_ms(), orders, lifted };
         let fresh = self.path.with_extension("new");
-        let mut file = std::fs::File::create(&fresh)?;
+        // Bans name clients and have the operators' reasons, which the API shows only to some. A
+        // file that a crash has left may have another mode.
+        std::fs::remove_file(&fresh).ok();
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&fresh)?;
         file.write_all(&serde_json::to_vec_pretty(&saved)?)?;
         // Without this, a file system may rename first, and a power failure would leave an empty
         // file.
@@ -231,6 +236,8 @@ mod tests {
         assert_eq!(own.read().orders, []);
         let lifted = LiftedOrders::from("1,2,3".to_owned());
         own.write(vec![order()], lifted.clone()).unwrap();
+        let mode = std::os::unix::fs::MetadataExt::mode(&own.path.metadata().unwrap());
+        assert_eq!(mode & 0o777, 0o600, "only the own user reads them");
         assert_eq!(own.read().lifted, lifted);
         assert_eq!(own.read().orders, [order()]);
         assert_eq!(other.read().orders, [order()], "containers change their names");
