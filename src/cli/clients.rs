@@ -8,7 +8,7 @@ use super::output::{
     PrintedEvents, busiest_table, client_reports, clients_table, event_lines, kick_lines,
     member_notes,
 };
-use super::remote::{AdminArgs, WideArgs, terminal_safe};
+use super::remote::{AdminArgs, WideArgs};
 use super::{old_processes, print_line, try_print_line};
 use anyhow::bail;
 use clap::builder::{ArgPredicate, NonEmptyStringValueParser};
@@ -19,6 +19,7 @@ use tidegate_api::client_query::ClientSelector;
 use tidegate_api::clients::ClientsView;
 use tidegate_api::views::PoolsView;
 use tidegate_runtime::clock::wall_ms;
+use tidegate_runtime::encoding::terminal_safe;
 use tidegate_runtime::units::format_duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::network::{InvalidNetwork, Network};

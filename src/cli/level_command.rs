@@ -8,7 +8,7 @@ use super::output::{
     reassigned_line, span,
 };
 use super::print_line;
-use super::remote::{AdminArgs, terminal_safe};
+use super::remote::AdminArgs;
 use super::{counted, eprint_line};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -18,6 +18,7 @@ use std::time::Duration;
 use tidegate_api::closing::{ClosingView, JobView};
 use tidegate_api::orders::MemberCountView;
 use tidegate_api::views::PoolView;
+use tidegate_runtime::encoding::terminal_safe;
 use tidegate_tier::closing::brake::FIRST_CLIENTS;
 use tidegate_tier::closing::job::JobCause;
 use tidegate_tier::health::snapshot::EndpointState;

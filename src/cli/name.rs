@@ -4,7 +4,7 @@
 use super::argument::ArgumentError;
 use super::output::name_lines;
 use super::print_line;
-use super::remote::{AdminArgs, terminal_safe};
+use super::remote::AdminArgs;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use hickory_proto::op::{Message, Query, ResponseCode};
@@ -14,6 +14,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 use tidegate_api::name::NameView;
+use tidegate_runtime::encoding::terminal_safe;
 use tidegate_tier::name::answer::Standing;
 use tidegate_wire::dns::absolute_name;
 

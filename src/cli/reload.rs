@@ -4,7 +4,7 @@
 use super::absent::{is_excused, require_none_lost_elsewhere, warn_of_absent};
 use super::api_client::{ApiResponse, Client, ClientError};
 use super::output::{plain, reload_lines};
-use super::remote::{AdminArgs, terminal_safe};
+use super::remote::AdminArgs;
 use super::service::{self, ServiceReload};
 use super::{CliError, print_line};
 use anyhow::anyhow;
@@ -13,6 +13,7 @@ use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tidegate_api::views::{MemberView, ReloadView};
+use tidegate_runtime::encoding::terminal_safe;
 use tidegate_runtime::error_chain::Chain;
 use tidegate_tier::members::view::MemberState;
 use tidegate_tier::sort::SharedSort as _;

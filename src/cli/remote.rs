@@ -15,12 +15,12 @@ use clap::{Args, ColorChoice};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::ffi::OsString;
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use tidegate_api::problems::ProblemsView;
 use tidegate_api::views::{ChangeView, OutageView, PoolView, ReadinessView, StatusView};
-use tidegate_runtime::encoding;
+use tidegate_runtime::encoding::{self, terminal_safe};
 use tidegate_runtime::files::{self, FILE_BYTES_MAX};
 use tidegate_runtime::secret::Secret;
 
@@ -205,19 +205,6 @@ impl WideArgs {
     fn style(&self, global: &AdminArgs) -> TableStyle {
         TableStyle { width: self.width(), colors: self.view.admin.or(global).colors() }
     }
-}
-
-/// Escapes U+007F to U+009F, which JSON allows in strings and some terminals interpret.
-pub(super) fn terminal_safe(json: &impl fmt::Display) -> String {
-    let mut out = String::new();
-    for c in json.to_string().chars() {
-        if ('\u{7f}'..='\u{9f}').contains(&c) {
-            write!(out, "\\u{:04x}", u32::from(c)).ok();
-        } else {
-            out.push(c);
-        }
-    }
-    out
 }
 
 /// The value of an environment variable, unless empty.

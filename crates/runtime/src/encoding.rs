@@ -1,6 +1,7 @@
 //! Decodes the bytes of a file as UTF-8 text, or reports which encoding they have instead.
+//! Also makes JSON safe to show in a terminal.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 
 /// This many bytes are enough to detect UTF-16.
 const START_BYTES: usize = 64;
@@ -88,6 +89,19 @@ pub fn text_lenient(content: Vec<u8>) -> Result<String, NotText> {
 /// swallow what follows a single CR.
 pub fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().flat_map(|line| line.split('\r'))
+}
+
+/// Escapes U+007F to U+009F, which JSON allows in strings and some terminals interpret.
+pub fn terminal_safe(json: &impl fmt::Display) -> String {
+    let mut out = String::new();
+    for c in json.to_string().chars() {
+        if ('\u{7f}'..='\u{9f}').contains(&c) {
+            write!(out, "\\u{:04x}", u32::from(c)).ok();
+        } else {
+            out.push(c);
+        }
+    }
+    out
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ mod table;
 mod terminal;
 
 use super::print_line;
-use super::remote::{AdminArgs, terminal_safe};
+use super::remote::AdminArgs;
 use anyhow::bail;
 use clap::Args;
 use queries::TopResponses;
@@ -22,6 +22,7 @@ use serde_json::Value;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
 use table::{StyledText, Tone};
+use tidegate_runtime::encoding::terminal_safe;
 
 /// Rows of each section that `--once` prints.
 const ROWS_MAX: usize = 20;

@@ -1,6 +1,7 @@
 //! Writes the lines of the log in batches. Waking the log's thread and a `write` for each line cost
 //! a fifth as much as the connection.
 
+use crate::encoding::terminal_safe;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -40,9 +41,13 @@ impl<W: Write> Batches<W> {
 
 impl<W: Write> Write for Batches<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let is_full = self.lines.len() + line.len() > BATCH_BYTES_MAX;
+        // A client chooses some texts of a line, and an operator may read it in a terminal.
+        let is_plain = line.is_ascii() && !line.contains(&0x7f);
+        let escaped = (!is_plain).then(|| terminal_safe(&String::from_utf8_lossy(line)));
+        let safe = escaped.as_ref().map_or(line, String::as_bytes);
+        let is_full = self.lines.len() + safe.len() > BATCH_BYTES_MAX;
         let written = if is_full { self.write_lines() } else { Ok(()) };
-        self.lines.extend_from_slice(line);
+        self.lines.extend_from_slice(safe);
         written.map(|()| line.len())
     }
 
@@ -62,6 +67,13 @@ impl<W: Write> Write for Batches<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn characters_that_json_allows_and_a_terminal_obeys_are_escaped() {
+        let mut batches = Batches::new(Vec::new(), Arc::default());
+        batches.write_all("{\"id\":\"\u{7f}\u{9b}\u{fc}\"}\n".as_bytes()).unwrap();
+        assert_eq!(batches.lines, "{\"id\":\"\\u007f\\u009b\u{fc}\"}\n".as_bytes());
+    }
 
     struct Writes(Vec<Vec<u8>>);
 
