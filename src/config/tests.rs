@@ -145,7 +145,7 @@ fn the_last_harmless_value_gives_no_warning_and_the_next_gives_one() {
         ("dns.retry = '<60|61>s'", "dns.retry"),
         ("goodbye.hold = '<1|0>s'; goodbye.except = [{ client_id = 'a' }]", "goodbye.except"),
         (
-            "goodbye.hold = '<1|0>s'; pool.empty_evacuating_after = '5s'; pool.health.probe = 'http'",
+            "goodbye.hold = '<1|0>s'; pool.empty_evacuating_after = '5s'; pool.health = { probe = 'http', fallback_path = '' }",
             "pools.p.empty_evacuating_after",
         ),
         ("limits.max_connections = <499|500>", "limits.max_connections"),
@@ -174,7 +174,9 @@ fn the_last_harmless_value_gives_no_warning_and_the_next_gives_one() {
             "pools.p.empty_evacuating_after",
         ),
         (
-            &format!("{evacuating} = {{ probe = 'http', drain_status = <503|0> }}"),
+            &format!(
+                "{evacuating} = {{ probe = 'http', fallback_path = '', drain_status = <503|0> }}"
+            ),
             "pools.p.empty_evacuating_after",
         ),
     ] {

@@ -27,7 +27,7 @@ health.fall = 2
 /// `routing.empty_after` is left out on purpose: the clients that it moves lose their sessions.
 /// `goodbye.hold` is only described: a `[goodbye]` table here would take the pool's later keys.
 const EMQX: &str = r#"health.probe = "http" # asks port 18083 whether a node wants new clients
-health.fallback_path = "/api/v5/status" # asked after a 404. For EMQX 4, remove this line
+health.fallback_path = "/api/v5/status" # asked after a 404. For EMQX 4, write "/status"
 # Open-source EMQX before 5.9 logs a warning for that, hourly. health.path = "/status" avoids it.
 
 # docs/guide/5-emqx.md explains the settings below. Uncomment them in the files of all instances.
@@ -134,7 +134,7 @@ fn head(plan: &TierPlan, instance: &PlannedInstance, instance_keys: &str) -> Str
     let name = name.unwrap_or_default();
     let socket = instance.socket();
     let admin_tls = if plan.has_admin_tls() {
-        "tls = { cert = \"admin.crt\", key = \"admin.key\" }\n"
+        "tls = { cert = \"admin.crt\", key = \"admin.key\" }"
     } else {
         ""
     };

@@ -250,6 +250,11 @@ fn http(keys: &ProbeKeys<'_, '_>) -> Probe {
         ValueType::custom(ValueForm::Text(r"^/\S*$"), path).or(HTTP_PATH.to_owned()),
         "For the http probe: path of the request. At the default path, EMQX answers 503 while a node is being evacuated.",
     );
+    if keys.are_used() && path == HTTP_PATH && !keys.table.has("fallback_path") {
+        let message = "missing, so an EMQX node that is still starting can get clients, and accept wrong passwords; write \
+                       \"/api/v5/status\", or \"/status\" for EMQX before 5.0.10";
+        keys.table.warning("fallback_path", message);
+    }
     // 503 from EMQX's check means an evacuation. From anything else, including a proxy on the way,
     // it means a failed broker.
     let drain_status = drain_status.unwrap_or(if path == HTTP_PATH { 503 } else { 0 });
