@@ -100,7 +100,7 @@ command_busy() {
     exec python3 -m testbed.busy "$@"
 }
 
-# Sends good and bad chains of client certificates to HAProxy and to tidegate, and compares who gets in.
+# Sends good and bad chains of certificates to HAProxy and to tidegate, from clients and from brokers, and compares who gets in.
 #
 #   testbed.sh chains [--print]                            the named chains, with one deviation each, and the seeds 1-300
 #   testbed.sh chains [SEED | FIRST-LAST]... [--print]     only these seeds; each combines several deviations
@@ -167,7 +167,7 @@ command_compose() {
 #
 #   testbed.sh devices [SEED | FIRST-LAST]... [--print]    by default 1-2000. Up to ten seeds are printed in full
 #   testbed.sh devices --publish [--page FILE]             also writes the table in docs/certificates.md, unless a seed fails
-#   testbed.sh devices resumption                          OpenSSL, Go, Java and Chromium resume their sessions on other instances
+#   testbed.sh devices resumption                          OpenSSL, Go, Java and Chromium resume their sessions, also on other instances
 #
 # The libraries are Debian's, but Mbed TLS 3 and 4 need micromamba. One that is not to be had is named and skipped.
 # RELEASED is the binary of an earlier release: no device that it serves may be lost, and sessions move to it and from it.

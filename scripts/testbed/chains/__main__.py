@@ -1,4 +1,4 @@
-"""Sends generated chains of client certificates to HAProxy and to tidegate, and compares who gets in."""
+"""Sends generated chains of certificates to HAProxy and to tidegate, and compares who gets in."""
 
 import argparse
 import asyncio
@@ -12,15 +12,15 @@ from pathlib import Path
 
 from ..broker import Broker
 from ..certificates import self_signed
-from ..instance import binary
+from ..instance import Instance, binary
 from ..process import SetupError
 from ..runs import print_replay, run_all, seed_range
-from . import kinds
+from . import brokers, kinds
 from .chain import Chain
 from .client import Client
 from .differences import DIFFERENCES, Difference
 from .pki import Pki
-from .servers import BROKER_HOST, SERVER, Haproxy, Server, Tidegate
+from .servers import BROKER_HOST, FIRST_PORT, SERVER, Haproxy, Server, Tidegate
 from .verdict import Result, difference, fault
 
 DEFAULT_SEEDS = range(1, 301)
@@ -49,12 +49,28 @@ async def play(chains: Sequence[Chain], pki: Pki, folder: Path) -> list[Result]:
         return await asyncio.gather(*map(visit, chains))
 
 
+async def play_brokers(chains: Sequence[Chain], pki: Pki, folder: Path) -> list[Result]:
+    files = {chain: pki.files(chain) for chain in chains}
+    contexts = {chain: context for chain in chains if (context := brokers.context_of(files[chain], chain.tls))}
+    ports = dict(enumerate(contexts, FIRST_PORT))
+    cas = {port: files[chain].trust.client_ca for port, chain in ports.items()}
+    async with brokers.running({port: contexts[chain] for port, chain in ports.items()}):
+        haproxy = await brokers.behind_haproxy("127.0.59.2", folder, cas)
+        tidegate = await brokers.behind_tidegate(Instance("tidegate", "127.0.59.3", folder), binary(), cas)
+        # Only these can have been lost.
+        lost = {port: ca for port, ca in cas.items() if haproxy[port].is_served and not tidegate[port].is_served}
+        earlier = {}
+        if lost and (released := os.environ.get("RELEASED")):
+            earlier = await brokers.behind_tidegate(Instance("RELEASED", "127.0.59.4", folder), released, lost)
+    return [Result(chain, files[chain], haproxy[port], tidegate[port], earlier.get(port)) for port, chain in ports.items()]
+
+
 def print_result(result: Result, verdict: str) -> None:
     print(f"{result.chain.name}  <- {verdict}")
     for name, outcome in (("HAProxy", result.haproxy), ("tidegate", result.tidegate), ("RELEASED", result.released)):
         if outcome:
             print(f"    {name:9}{outcome}")
-    print(f"    {'files':9}client_ca {result.files.trust.client_ca.name}, client {result.files.certificates.name}")
+    print(f"    {'files':9}CAs {result.files.trust.client_ca.name}, chain {result.files.certificates.name}")
 
 
 def judge(results: Sequence[Result], pki: Pki, options: argparse.Namespace) -> bool:
@@ -76,7 +92,7 @@ def judge(results: Sequence[Result], pki: Pki, options: argparse.Namespace) -> b
         counts[verdict] += 1
         if options.print or (found and not known):
             print_result(result, verdict)
-    print(f"{len(results)} chains")
+    print(f"{len(results)} chains, {sum(result.chain.is_of_broker for result in results)} of them sent by brokers")
     for verdict, count in sorted(counts.items()):
         print(f"{count:6}  {verdict}")
 
@@ -98,12 +114,16 @@ async def run(options: argparse.Namespace, folder: Path) -> bool:
         await broker.start()
         for first in range(0, len(chains), BATCH):
             results += await play(chains[first : first + BATCH], pki, folder)
+        # A pool has no revocation lists.
+        mirrored = [kinds.of_broker(chain) for chain in chains if chain.revoked is None]
+        for first in range(0, len(mirrored), BATCH):
+            results += await play_brokers(mirrored[first : first + BATCH], pki, folder)
     finally:
         broker.kill()
     has_passed = judge(results, pki, options)
     # Servers that refuse everybody, or nobody, would agree on every chain.
-    if len({result.haproxy.is_served for result in results}) < 2:
-        raise SetupError("HAProxy has to serve some chains and refuse others")
+    if len({(result.chain.is_of_broker, result.haproxy.is_served) for result in results}) < 4:
+        raise SetupError("on each side, HAProxy has to serve some chains and refuse others")
     return has_passed
 
 
@@ -112,7 +132,7 @@ def main() -> int:
     parser.add_argument("seeds", nargs="*", type=seed_range, metavar="SEED | FIRST-LAST", help="default: the named chains, and 1-300")
     parser.add_argument("--print", action="store_true", help="print what each server did with each chain, and why")
     options = parser.parse_args()
-    timeout_s = 900 + sum(map(len, options.seeds))
+    timeout_s = 1800 + 2 * sum(map(len, options.seeds))
     return run_all(lambda _, folder: run(options, folder), ["chains"], jobs=1, timeout_s=timeout_s)
 
 

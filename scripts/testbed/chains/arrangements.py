@@ -259,11 +259,19 @@ def _beside_malformed_root() -> Chain:
     return chain
 
 
+def _beside_root_without_list() -> Chain:
+    chain = ordinary(1)
+    chain.listed.append(authority("Old Root"))
+    chain.revoked = []
+    return chain
+
+
 # The seeds do not draw from these, because they reach such chains through deviations.
 COMBINATIONS = {
     "a root of version 1 signs its new key": _root_of_version_1_rolled_over,
     "a device of version 1, and two roots of one name": _device_of_version_1_below_twins,
     "another listed root has basicConstraints twice": _beside_malformed_root,
+    "another listed root has no revocation list": _beside_root_without_list,
 }
 SHARINGS = dict(_sharings())
 GROUPS = [SHARINGS, dict(_forgeries()), dict(_path_lengths()), dict(_renewals()), dict(_strangers())]

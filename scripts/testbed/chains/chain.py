@@ -2,7 +2,7 @@
 
 import enum
 import ssl
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Self
 
 from . import der
@@ -79,8 +79,11 @@ class Chain:
     listed: list[Certificate]
     # What the client sends after its own certificate.
     sent: list[Certificate]
-    # None: the listener has no revocation lists. Otherwise each CA of the path has one, because OpenSSL demands that.
+    # None: the listener has no revocation lists. Otherwise each CA of the path has one, unless it is in `without_list`.
     revoked: list[Certificate] | None = None
+    without_list: list[Certificate] = field(default_factory=list)
+    # A broker sends the chain, and `listed` is the `ca` of its pool.
+    is_of_broker: bool = False
     tls: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3
     name: str = ""
 

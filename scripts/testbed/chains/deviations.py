@@ -83,6 +83,17 @@ def _without_crl_sign(chain: Chain, certificate: Certificate) -> None:
     chain.revoked = chain.revoked or []
 
 
+def _without_list(chain: Chain, certificate: Certificate) -> None:
+    """The CA that has signed the certificate has no revocation list."""
+    chain.without_list.append(certificate.signer)
+    chain.revoked = chain.revoked or []
+
+
+def _revoked_without_list(chain: Chain, certificate: Certificate) -> None:
+    _revoked(chain, certificate)
+    _without_list(chain, certificate)
+
+
 def _hiding(device_names: Extension) -> Change:
     def change(chain: Chain, certificate: Certificate) -> None:
         certificate.put(name_constraints(["DNS:fleet.example"]))
@@ -281,6 +292,8 @@ def _validity() -> Iterator[Deviation]:
     yield Deviation("valid since 1960", Role.ANY, _setting(years=(1960, 2099)))
     yield Deviation("revoked", Role.ANY, _revoked, is_everywhere=True)
     yield Deviation("another serial is revoked", Role.ANY, _sibling_revoked, is_everywhere=True)
+    yield Deviation("the list of its issuer is missing", Role.ANY, _without_list, is_everywhere=True)
+    yield Deviation("revoked, but that list is missing", Role.ANY, _revoked_without_list, is_everywhere=True)
     yield Deviation("a revocation list, but no cRLSign", Role.CA, _without_crl_sign, is_everywhere=True)
 
 

@@ -1,13 +1,14 @@
 """The known differences from HAProxy. The manual has to name each of them."""
 
 import hashlib
+import ssl
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from . import der
 from .chain import AuthorityId, Certificate, Chain
-from .extensions import Id, basic_constraints, netscape_type
+from .extensions import USAGES, Id, basic_constraints, netscape_type
 
 DOCS = Path(__file__).parents[3] / "docs"
 TESTING = "contributors/testing.md"
@@ -84,8 +85,17 @@ def _pardon_root(chain: Chain) -> None:
         chain.revoked = [each for each in chain.revoked if each is not chain.root]
 
 
-def _drop_lists_without_effect(chain: Chain) -> None:
-    if not any(each in chain.path for each in chain.revoked or []):
+def _allow_signing_lists(chain: Chain) -> None:
+    for certificate in chain.path[1:] or chain.path:
+        usage = certificate.extension(Id.KEY_USAGE)
+        if chain.revoked is not None and usage and usage.value != der.NULL and len(usage.value) > 3:
+            with_lists = replace(usage, value=der.flags(usage.value[3] | USAGES["cRLSign"]))
+            certificate.extensions = [with_lists if each is usage else each for each in certificate.extensions]
+
+
+def _drop_lists_of_pinned(chain: Chain) -> None:
+    is_revoked = chain.device in (chain.revoked or []) and chain.device.signer not in chain.without_list
+    if chain.device in chain.listed and not is_revoked:
         chain.revoked = None
 
 
@@ -128,8 +138,23 @@ def _lists_malformed_ca_among_others(chain: Chain) -> bool:
     return len(chain.listed) > 1 and any(len(each) > 1 or der.NULL in each for each in values)
 
 
-# These two need no repair. verdict.py asks OpenSSL in another way for them.
+def _lists_ca_without_list(chain: Chain) -> bool:
+    """Only the CAs of the path get lists."""
+    return chain.revoked is not None and any(each not in chain.path[1:] or each in chain.without_list for each in chain.listed)
+
+
+def _is_broker_without_name(chain: Chain) -> bool:
+    names = chain.device.extension(Id.ALT_NAME)
+    return chain.is_of_broker and (names is None or names.value == der.NULL)
+
+
+def _is_broker_with_p521_and_tls_1_2(chain: Chain) -> bool:
+    return chain.is_of_broker and chain.device.key.kind == "P-521" and chain.tls == ssl.TLSVersion.TLSv1_2
+
+
+# These need no repair. verdict.py asks OpenSSL in another way for them.
 PARTIAL_CHAIN = Difference(TESTING, "has an intermediate without its root")
+PINNED_BROKER = Difference("certificates.md", "`ca` can also contain the brokers' own certificates")
 OTHER_PATH = Difference(TESTING, "One valid path is enough")
 
 TOLERANCES = (
@@ -137,7 +162,8 @@ TOLERANCES = (
     Tolerance(TESTING, "has the same name as its CA", _rename_device),
     Tolerance(TESTING, "an extension that tidegate does not use", _drop_unused_extensions),
     Tolerance(TESTING, "revokes the root's own serial number", _pardon_root),
-    Tolerance(TESTING, "has no revocation list, or has signed its list without `cRLSign`", _drop_lists_without_effect),
+    Tolerance(TESTING, "has signed its revocation list without `cRLSign`", _allow_signing_lists),
+    Tolerance(TESTING, "A pinned certificate has no revocation list", _drop_lists_of_pinned),
     Tolerance(TESTING, "without a signature of that root which tidegate can verify", _unlist_unverifiable_issuers),
 )
 
@@ -155,6 +181,9 @@ LIMITS = (
     Limit("limitations.md", "a listed device's own signature is invalid or made with SHA-1", _has_bad_self_signature),
     Limit("limitations.md", "has a repeated or malformed standard extension", _lists_malformed_ca_among_others, cause="does not start"),
     Limit("limitations.md", "only its `nsCertType` marks it as a CA", _has_root_without_ca_flag, is_new=True),
+    Limit("access-control.md", "If a CA in `client_ca` has no list", _lists_ca_without_list, is_new=True, cause="does not start"),
+    Limit("limitations.md", "A broker's certificate has no `subjectAltName`", _is_broker_without_name),
+    Limit("limitations.md", "A broker has a P-521 key and only TLS 1.2", _is_broker_with_p521_and_tls_1_2),
 )
 
-DIFFERENCES = (PARTIAL_CHAIN, OTHER_PATH, *TOLERANCES, *LIMITS)
+DIFFERENCES = (PARTIAL_CHAIN, PINNED_BROKER, OTHER_PATH, *TOLERANCES, *LIMITS)

@@ -3,7 +3,7 @@
 import enum
 import ipaddress
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from . import der
 
@@ -73,6 +73,18 @@ def name_constraints(permitted: Sequence[str] = (), excluded: Sequence[str] = ()
         if names
     ]
     return Extension(Id.NAME_CONSTRAINTS, der.sequence(*lists), is_critical)
+
+
+def with_sides_swapped(extension: Extension) -> Extension:
+    """Exchanges what it allows to TLS clients and to TLS servers."""
+    value = extension.value
+    if extension.id == Id.EXTENDED_KEY_USAGE:
+        client, server = der.oid(PURPOSES["clientAuth"]), der.oid(PURPOSES["serverAuth"])
+        value = server.join(part.replace(server, client) for part in value.split(client))
+    if extension.id == Id.NETSCAPE_TYPE and value != der.NULL:
+        both = NETSCAPE_TYPES["client"] | NETSCAPE_TYPES["server"]
+        value = der.flags(value[3] ^ both) if value[3] & both not in (0, both) else value
+    return replace(extension, value=value)
 
 
 def general_name(text: str) -> bytes:

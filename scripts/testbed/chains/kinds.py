@@ -1,5 +1,6 @@
 """The chains of a run: the named ones, with one deviation each, and combinations that are made from a seed."""
 
+import copy
 import itertools
 import random
 import ssl
@@ -7,10 +8,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 
-from . import arrangements, deviations
+from . import arrangements, der, deviations
 from .arrangements import Arrangement, self_signed, shared
 from .chain import Chain, ordinary
 from .deviations import Role
+from .extensions import Id, alt_names, general_name, with_sides_swapped
+from .servers import BROKER_HOST
 
 
 @dataclass(frozen=True)
@@ -72,6 +75,21 @@ def generate(seed: int) -> Chain:
         parts.append("sent in another order")
     chain.name = "; ".join(parts)
     return _with_tls_1_2(chain) if dice.random() < 0.5 else chain
+
+
+def of_broker(original: Chain) -> Chain:
+    """Returns the same chain for a broker: what allowed clients allows servers, and the other way round."""
+    chain = replace(copy.deepcopy(original), name=f"{original.name}; of a broker", is_of_broker=True)
+    for certificate in {*chain.path, *chain.listed, *chain.sent}:
+        certificate.extensions = [with_sides_swapped(each) for each in certificate.extensions]
+    # An address as its name leaves the constraints on the other kinds of names as they were.
+    names = chain.device.extension(Id.ALT_NAME)
+    if not names:
+        chain.device.put(alt_names(f"IP:{BROKER_HOST}"))
+    elif names.value != der.NULL:
+        more = replace(names, value=der.sequence(names.value[2:], general_name(f"IP:{BROKER_HOST}")))
+        chain.device.extensions = [more if each == names else each for each in chain.device.extensions]
+    return chain
 
 
 def _with_tls_1_2(chain: Chain) -> Chain:

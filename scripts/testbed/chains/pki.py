@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ..process import SetupError
 from . import der
-from .chain import VALID, AuthorityId, Certificate, Chain, Key
+from .chain import VALID, AuthorityId, Certificate, Chain, Key, authority
 from .extensions import Extension, Id
 
 # For each hash: its own id, and those of its signatures with ECDSA and with RSA.
@@ -41,6 +41,7 @@ class Files:
     # The same without the device's, if there are any.
     others: Path | None
     key: Path
+    is_of_broker: bool
 
 
 class Pki:
@@ -51,10 +52,12 @@ class Pki:
         client_ca = self._write("CERTIFICATE", map(self._certificate, chain.listed))
         crl = None
         if chain.revoked is not None:
-            crl = self._write("X509 CRL", [self._revocation_list(issuer, chain.revoked) for issuer in chain.path[1:] or [chain.device]])
+            issuers = [issuer for issuer in chain.path[1:] or [chain.device] if issuer not in chain.without_list]
+            # Neither server starts with an empty file.
+            crl = self._write("X509 CRL", [self._revocation_list(issuer, chain.revoked) for issuer in issuers or [authority("Stranger")]])
         certificates = self._write("CERTIFICATE", map(self._certificate, [chain.device, *chain.sent]))
         others = self._write("CERTIFICATE", map(self._certificate, chain.sent)) if chain.sent else None
-        return Files(Trust(client_ca, crl), certificates, others, self._key_file(chain.device.key))
+        return Files(Trust(client_ca, crl), certificates, others, self._key_file(chain.device.key), chain.is_of_broker)
 
     def _write(self, label: str, values: Iterable[bytes]) -> Path:
         """Equal contents get the same file, so chains can share a listener."""

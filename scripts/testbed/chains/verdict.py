@@ -6,7 +6,7 @@ import subprocess
 from dataclasses import dataclass, replace
 
 from .chain import Chain
-from .differences import LIMITS, OTHER_PATH, PARTIAL_CHAIN, TOLERANCES, Difference
+from .differences import LIMITS, OTHER_PATH, PARTIAL_CHAIN, PINNED_BROKER, TOLERANCES, Difference
 from .pki import Files, Pki
 from .servers import Outcome
 
@@ -53,6 +53,8 @@ def difference(result: Result, pki: Pki) -> Difference | None:
 def _tolerance(original: Chain, pki: Pki) -> Difference | None:
     """Makes one repair after the other, and returns the one after which OpenSSL accepts the chain."""
     chain = copy.deepcopy(original)
+    if chain.is_of_broker and chain.device in chain.listed and chain.device.years[0] < 2021 < chain.device.years[1]:
+        return PINNED_BROKER
     if _is_good_without_root(chain, pki):
         return PARTIAL_CHAIN
     files = pki.files(chain)
@@ -68,6 +70,8 @@ def _is_good_without_root(chain: Chain, pki: Pki) -> bool:
     """Whether the chain ends at a listed intermediate whose root is not listed, and is good up to there."""
     anchor = next((each for each in chain.intermediates if each in chain.listed), None)
     if anchor is None or any(each in (chain.revoked or []) for each in chain.path[: chain.path.index(anchor)]):
+        return False
+    if any(each in chain.without_list for each in chain.path[1 : chain.path.index(anchor) + 1]):
         return False
     # OpenSSL would demand a list from the missing root, too.
     files = pki.files(replace(chain, revoked=None))
@@ -88,7 +92,8 @@ def _has_other_good_path(chain: Chain, pki: Pki) -> bool:
 
 def _objection(files: Files, *options: str) -> str:
     """Returns why OpenSSL refuses the chain with HAProxy's settings, or nothing if it accepts it."""
-    command = ["openssl", "verify", *options, "-purpose", "sslclient", "-auth_level", "2", "-trusted", files.trust.client_ca]
+    purpose = "sslserver" if files.is_of_broker else "sslclient"
+    command = ["openssl", "verify", *options, "-purpose", purpose, "-auth_level", "2", "-trusted", files.trust.client_ca]
     command += ["-crl_check_all", "-CRLfile", files.trust.crl] if files.trust.crl else []
     command += ["-untrusted", files.others] if files.others else []
     result = subprocess.run([*command, files.certificates], capture_output=True, text=True, check=False)
