@@ -81,7 +81,15 @@ impl ClientVerification {
         let authorities: Vec<_> = names.iter().copied().zip(&ca_files).map(read).collect();
         let (revocation, coverage) =
             revocation(settings, &authorities, files, policy, former, report)?;
-        let authorities = authorities.into_iter().collect::<Option<Vec<_>>>()?;
+        let mut authorities = authorities.into_iter().collect::<Option<Vec<_>>>()?;
+        let last_good = former.and_then(FormerVerification::last_good);
+        let last_good = last_good.filter(|_| settings.clients.crl_missing == CrlMissing::Refuse);
+        for ((own, ca), read) in names.iter().zip(&ca_files).zip(&mut authorities) {
+            if let (Some(ca), Some(before)) = (ca, last_good.and_then(|all| all.trust(*own))) {
+                let before = &before.authorities;
+                revocability::keep_if_locked_out(read, before, &revocation, &mut ca.report(report));
+            }
+        }
         let trusts = ca_files.iter().zip(authorities).map(|(ca, authorities)| {
             let Some(ca) = ca else {
                 return ClientTrust::accept_all(listener);

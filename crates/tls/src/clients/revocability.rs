@@ -8,6 +8,7 @@ use crate::files::facts::CertificateFacts;
 use crate::files::report::{FileReport, shortened};
 use crate::profile::{Profile, TlsSide};
 use crate::settings::CrlMissing;
+use std::sync::Arc;
 
 const ADD_LIST: &str = "add a list for each CA to crl, an empty one if it has revoked nothing";
 
@@ -48,6 +49,37 @@ pub(super) fn report(
         report_missing_issuer(one, &cas, file);
     }
     missing
+}
+
+/// For a file that has changed without a reload: puts the CAs from `before` back if `read` adds the
+/// issuer of one of them, and that issuer has no list. All clients of that CA would be refused
+/// within seconds, on every host that has got the file.
+pub(super) fn keep_if_locked_out(
+    read: &mut Arc<[CertificateFacts]>,
+    before: &Arc<[CertificateFacts]>,
+    revocation: &Revocation,
+    file: &mut FileReport<'_>,
+) {
+    let has_key = |all: &[CertificateFacts], ca: &CertificateFacts| {
+        all.iter().any(|one| one.public_key == ca.public_key)
+    };
+    let locks_out = |added: &&CertificateFacts| {
+        let mut below =
+            before.iter().filter(|ca| ca.issuer == added.subject && ca.issuer != ca.subject);
+        !has_key(before, added)
+            && !before.iter().any(|ca| ca.subject == added.subject)
+            && revocation.signed_by(&added.public_key).next().is_none()
+            && below.any(|ca| has_key(read, ca))
+    };
+    let Some(added) = read.iter().find(locks_out).filter(|_| !revocation.lists().is_empty()) else {
+        return;
+    };
+    let message = format_args!(
+        "crl has no list of {}, so the clients of the CAs below it would be refused; {ADD_LIST}",
+        added.name
+    );
+    file.mistake::<()>(Some(added.line), message);
+    *read = Arc::clone(before);
 }
 
 /// The CAs that can still vouch for a client. Those that have expired or sign only for servers sign

@@ -532,3 +532,19 @@ fn no_session_of_a_ca_without_a_list_resumes_once_lists_are_demanded() {
     assert_ne!(lenient.trusts[0].1.fingerprint, demanding.trusts[0].1.fingerprint);
     assert_ne!(lenient.digest, demanding.digest);
 }
+
+#[test]
+fn a_root_that_is_added_without_its_list_is_not_taken_until_that_has_come() {
+    let root = Ca::new("root");
+    let issuing = Ca::until(2040, "issuing", Some((&root, 1)));
+    let mut fixture = Fixture::demanding(&[&issuing], &[issuing.list(&[])]);
+    fixture.folder.write("ca.crt", &[issuing.pem(), root.pem()].concat());
+    fixture.folder.write("0.crl", &issuing.list(&[7]));
+    fixture.read();
+    assert_eq!(fixture.mistakes().len(), 1);
+    assert!(fixture.accepts(&issuing.client(8)) && !fixture.accepts(&issuing.client(7)));
+    fixture.folder.write("0.crl", &[issuing.list(&[7]), root.list(&[])].concat());
+    fixture.read();
+    assert!(fixture.mistakes().is_empty());
+    assert!(fixture.accepts(&issuing.client(8)) && fixture.accepts(&root.client(2)));
+}
