@@ -58,10 +58,7 @@ impl Instance {
         let handover = service::handover_path(&config.instance).filter(|_| handles_signals);
         let found = OldProcess::find(handover.as_deref(), &config.instance.name, VERSION)?;
         let (old_process, mut inherited) = found.unzip();
-        let lockouts: Vec<_> = config.lockouts.iter().map(ToString::to_string).collect();
-        if old_process.is_some() && !lockouts.is_empty() {
-            return Err(StartError::Lockouts(lockouts));
-        }
+        refuse_lockouts(config, old_process.is_some())?;
         let inherited = inherited.get_or_insert_default();
         let store = FdStore::open(handles_signals, inherited);
         let prepared = listener_set::prepare(&[], config, worker_count, inherited);
@@ -197,4 +194,14 @@ fn start_goodbyes(
     let host = goodbye_host(workers, Arc::clone(&limits.connection_limit));
     Goodbyes::start(config.goodbye.clone(), host, stop.clone())
         .map_err(|error| stopped(stop, error))
+}
+
+/// A running instance serves the clients that this configuration would refuse, so it stays.
+fn refuse_lockouts(config: &Config, is_upgrade: bool) -> Result<(), StartError> {
+    if is_upgrade && !config.lockouts.is_empty() {
+        return Err(StartError::Lockouts(
+            config.lockouts.iter().map(ToString::to_string).collect(),
+        ));
+    }
+    Ok(())
 }

@@ -96,7 +96,10 @@ impl Site {
         );
         let rig = Rig::start_with(&[others.addr()], "", "", &rest);
         rig.wait_eligible(2).await;
-        tenant.wait_probed().await;
+        // Only a probe with a PROXY header sends something, and so counts as a connection.
+        if pool_keys.contains("proxy_protocol") {
+            tenant.wait_probed().await;
+        }
         Self { files, rig, tenant, _others: others }
     }
 

@@ -184,7 +184,7 @@ fn the_limits_of_a_ca_in_the_file_apply_to_its_brokers() {
         let verifier = towards(Some(&(limited.pem() + &issuing.pem())));
         match (verify(&verifier, broker.der(), "emqx", IN_2027), refusal) {
             (Err(error), Some(cause)) => assert!(error.contains(cause), "{error}"),
-            (verified, _) => assert_eq!(verified.err().as_deref(), refusal),
+            (outcome, _) => assert_eq!(outcome.err().as_deref(), refusal),
         }
     }
 }
