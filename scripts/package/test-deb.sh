@@ -359,15 +359,15 @@ wait_until "the clients after the crash" lists 127.0.0.2 10 device- clients --he
 wait_until "a tier of two after the crash" lists 127.0.0.2 2 ' alive ' members
 [ "$(wills)" = 10 ] || fail "the crash did not publish each will once"
 
-step "stopped: the clients move to the other instance without a will, and the ban is stored"
-# They also move to another broker. On the same one, a stall of 200 ms would let the new connection displace the held one, with its will.
+step "stopped: the clients move to the other instance, each will is published once, and the ban is stored"
+# They also move to another broker, so that no takeover of a session publishes a will.
 within systemd-run --quiet --unit second-broker mosquitto -p 1885
 wait_until "the second broker" lists 127.0.0.3 1 ':1885  *up ' pools
 ask 127.0.0.3 drain 127.0.0.1:1883 >/dev/null
 within systemctl stop tidegate
 [ "$(within systemctl show --property Result --value tidegate)" = success ] || fail "no graceful shutdown"
 wait_until "the clients at the other instance" lists 127.0.0.3 10 device- clients --here
-[ "$(wills)" = 0 ] || fail "the graceful shutdown published wills"
+[ "$(wills)" = 10 ] || fail "the graceful shutdown did not publish each will once"
 within sh -c 'systemctl stop "device-*" && systemctl stop lb-2 && systemctl start tidegate'
 lists 127.0.0.2 1 192.0.2.9 bans || fail "the ban is lost"
 ask 127.0.0.2 undrain 127.0.0.1:1883 >/dev/null

@@ -85,10 +85,8 @@ pub(crate) struct EndConditions {
     pub(crate) may_close: bool,
     /// The source probably waits for an answer.
     pub(crate) awaits_reply: bool,
-    /// What was planned for the broker, see [`Direction::goodbye`].
-    pub(crate) goodbye: BrokerGoodbye,
-    /// A planned close has begun.
-    pub(crate) is_planned: bool,
+    /// What was planned for the broker, see [`Direction::goodbye`]. `None`: the close is not planned.
+    pub(crate) goodbye: Option<BrokerGoodbye>,
 }
 
 impl Direction {
@@ -241,7 +239,7 @@ impl Direction {
         sink: &mut Stream,
         conditions: EndConditions,
     ) -> Poll<Result<usize, DirectionEvent>> {
-        match self.goodbye(conditions.goodbye) {
+        match self.goodbye(conditions.goodbye.unwrap_or_default()) {
             BrokerGoodbye::End => {}
             BrokerGoodbye::Disconnect => {
                 let sent = ready!(sink.poll_flush()).and_then(|()| {
@@ -259,7 +257,7 @@ impl Direction {
                 return Poll::Ready(flushed.map(|()| 0).map_err(DirectionEvent::SinkFailed));
             }
         }
-        if sink.first_close(conditions.is_planned) != FirstClose::Tidegate {
+        if sink.first_close(conditions.goodbye.is_some()) != FirstClose::Tidegate {
             // When all is sent, the relay ends and leaves the close to the broker.
             let Err(error) = ready!(sink.poll_flush()) else { return Poll::Pending };
             self.state = State::Over;

@@ -376,16 +376,14 @@ impl Relay {
                 other_is_over: self.down.is_over(),
                 may_close: is_mqtt && self.client.unsent() == 0 && self.sent_little(),
                 awaits_reply: self.awaits_reply,
-                goodbye: self.goodbye(),
-                is_planned: self.leaving.is_some(),
+                goodbye: self.leaving.is_some().then(|| self.goodbye()),
             },
             // A broker that has closed waits for no answer.
             RelayPath::ToClient => EndConditions {
                 other_is_over: self.up.is_over() || is_mqtt && self.disconnect_sent(),
                 may_close: false,
                 awaits_reply: true,
-                goodbye: BrokerGoodbye::End,
-                is_planned: false,
+                goodbye: None,
             },
         };
         let (direction, source, sink) = match path {
