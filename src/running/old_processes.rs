@@ -18,6 +18,7 @@ use tidegate_relay::goodbye::Returns;
 use tidegate_runtime::metrics::{
     Collector, DescriptorEncoder, Families, ListenerMetrics, LiveCollector, Metrics,
 };
+use tidegate_tier::members::predecessors::old_processes;
 use tidegate_tier::members::view::MemberState;
 use tokio::time::{Instant, sleep};
 
@@ -96,7 +97,10 @@ impl OldProcesses {
                 predecessors.record_unlinked();
             }
             let view = self.pools.jobs().view();
-            let has_known = !predecessors.running(view.as_deref()).is_empty();
+            let known = predecessors.running(view.as_deref());
+            // The clients of a process that is not received would look like those of an unknown one.
+            let are_received =
+                old_processes(&known, view.as_deref(), false).iter().all(|old| old.is_received);
             let members = view.iter().flat_map(|view| view.old_processes_of(&view.own_id));
             let states: Vec<_> = members
                 .map(|member| member.state)
@@ -116,8 +120,8 @@ impl OldProcesses {
                 Err(error) => tracing::debug!(%error, "cannot count the old process's clients"),
             }
             let has_others = self.last_read.lock().proves_others();
-            predecessors.set_other_clients(has_others);
-            if !has_known && !has_others && states.is_empty() {
+            predecessors.set_other_clients(has_others && are_received);
+            if known.is_empty() && !has_others && states.is_empty() {
                 break;
             }
             sleep(READ_INTERVAL.max(began.elapsed() * PAUSE_PER_READ_TIME)).await;

@@ -12,7 +12,6 @@ use crate::support::wait;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rustix::process::Signal;
 use serde_json::json;
-use std::time::Duration;
 
 async fn broker() -> FakeBroker {
     FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap()
