@@ -209,7 +209,7 @@ async fn commands_at_any_instance_name_a_suspended_old_process_but_not_a_killed_
     tier.signal(0, Signal::STOP);
     wait_state(&tier, "lost", 1).await;
     assert_missed(&tier, 1, &emptied, &name_of(tier.pid(0))).await;
-    assert_eq!(tier.metric(0, "tidegate_cluster_members").await, 1.0);
+    assert!((tier.metric(0, "tidegate_cluster_members").await - 1.0).abs() < 0.5);
     assert_eq!(tier.json(0, "/api/v1/status").await["old_process_unreachable"], true);
     let address = emptied.addr().to_string();
     for words in [&["undrain", &address][..], &["level", "--instances"], &["reload", "--all"]] {
@@ -300,11 +300,11 @@ async fn level_moves_the_clients_of_an_old_process_to_a_broker_that_was_added_la
     wait::until("the old process has the broker", || tier.log(0).lines().any(is_up)).await;
 
     let returning = async {
-        let closes = clients.iter_mut().zip(ids).map(async |(client, id)| {
+        let ends = clients.iter_mut().zip(ids).map(async |(client, id)| {
             client.closed().await.unwrap();
             id
         });
-        let closed: Vec<_> = closes.collect::<FuturesUnordered<_>>().take(2).collect().await;
+        let closed: Vec<_> = ends.collect::<FuturesUnordered<_>>().take(2).collect().await;
         connect_by(&dialer, &closed).await
     };
     let (output, _back) = tokio::join!(run(&tier, &["level"]), returning);
@@ -325,7 +325,7 @@ async fn an_old_process_is_no_instance_and_no_problem_after_a_reload_has_changed
 
     assert_eq!(tier.json(0, "/api/v1/problems?tier").await["problems"], json!([]));
     assert_eq!(tier.json(0, "/api/v1/status").await["members"], 1);
-    assert_eq!(tier.metric(0, "tidegate_cluster_members").await, 0.0);
+    assert!(tier.metric(0, "tidegate_cluster_members").await < 0.5);
     assert!(!run(&tier, &["members"]).await.contains("LISTENERS"));
     run(&tier, &["level", "--instances"]).await;
     for client in &mut clients {

@@ -74,9 +74,9 @@ impl Reloader {
             current: before.current.iter().map(change).collect(),
             leaving: before.leaving.clone(),
         });
-        let Config { cluster, dns, drain, goodbye, .. } = new;
+        let Config { drain, goodbye, dns, cluster, .. } = new;
         goodbyes.configure(goodbye.clone());
-        let config = Config { cluster, dns, drain, goodbye, ..running.config.clone() };
+        let config = Config { drain, goodbye, dns, cluster, ..running.config.clone() };
         self.active_config.send_replace(ActiveConfig::new(&config, running.digest));
         self.files.reset();
         tracing::info!("this old process has applied the pools of the file");

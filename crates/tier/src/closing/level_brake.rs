@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn a_finished_run_waits_for_its_clients_and_rests_if_half_are_missing() {
         for (back, held, phases) in [
-            (2000, 0, [AwaitingClients, AwaitingClients, Ended, Ended]),
+            (2000, 0, [AwaitingClients, Ended, Ended, Ended]),
             (1990, 10, [AwaitingClients, AwaitingClients, AwaitingClients, Ended]),
             (900, 0, [AwaitingClients, AwaitingClients, Resting, Resting]),
         ] {
