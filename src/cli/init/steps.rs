@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use tidegate_import::EmqxCheck;
 
 const UPGRADE: &str = "To upgrade an instance, start the new binary with the same command while the old one runs.\n\
-                       Clients without TLS stay connected, and those with TLS reconnect once.\n";
+                       All clients stay connected, those with TLS in the old process.\n";
 
 const OPENING: &str = "The listeners are on 127.0.0.1, like the brokers. To let other hosts in, first make sure that the\n\
                        brokers demand a login, and then write 0.0.0.0 into the bind of each listener.\n";
