@@ -3,7 +3,9 @@
 use super::admission::AdmissionLimits;
 use super::level::LevelTimer;
 use super::removed_pool::RemovedPools;
-use super::selection::{AnnouncedCloses, NextBatch, SelectedConnection, Selection, Selector};
+use super::selection::{
+    AnnouncedCloses, NextBatch, SelectedConnection, Selection, Selector, is_being_emptied,
+};
 use crate::running::active_config::ConfigReceiver;
 use crate::running::listeners::ActiveListeners;
 use crate::running::pool_set::PoolSet;
@@ -166,7 +168,9 @@ impl Closer {
                     if brake.is_some() || key.cause == JobCause::Empty {
                         self.announce(key, connection, brake, announced)
                     } else {
-                        self.close(key.cause, &connection)
+                        // A connection that two jobs have chosen takes one turn of the rate.
+                        !is_being_emptied(announced, &connection)
+                            && self.close(key.cause, &connection)
                     }
                 },
             );

@@ -62,6 +62,11 @@ pub(super) struct SelectedConnection {
 /// millisecond, so the other members learn its id first.
 pub(super) type AnnouncedCloses = BTreeMap<(usize, u32), (JobCause, SelectedConnection)>;
 
+/// Whether `empty` closes the connection in the next step.
+pub(super) fn is_being_emptied(announced: &AnnouncedCloses, chosen: &SelectedConnection) -> bool {
+    matches!(announced.get(&(chosen.worker, chosen.chosen.key())), Some((JobCause::Empty, _)))
+}
+
 /// What a visit has found for one job.
 #[derive(Default)]
 struct Found {
