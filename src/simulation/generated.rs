@@ -235,7 +235,7 @@ async fn conclude(world: &Arc<World>) -> Verdict {
     }
     world.settle(10_000).await;
     if !world.is_whole() {
-        verdict.add(Finding::NotHealed, String::new);
+        verdict.add(Finding::NotHealed, || world.describe_views());
         return verdict;
     }
     let Setup { instances, has_zones, loss, ref delay, ref pool_settings, .. } = world.setup;
@@ -317,11 +317,9 @@ fn without_holds_each_will_comes_at_once_and_all_other_promises_are_kept() {
     let seeds = Seeds::of("without_holds", SEEDS);
     let mut failed = BTreeSet::new();
     for (seed, verdict) in seeds.play(|seed| Scenario::generate_with(seed, "").play().0) {
-        let mut findings = verdict.0.keys();
-        let has_held =
-            findings.any(|one| (Finding::Released..=Finding::EndedByMessage).contains(one));
-        if has_held || !verdict.broken().is_empty() {
-            println!("seed {seed}: {:?}\n{verdict:#?}\n", Scenario::generate_with(seed, ""));
+        if !verdict.broken().is_empty() {
+            let scenario = Scenario::generate_with(seed, "");
+            println!("seed {seed}: {scenario:?}\n{}\n", verdict.broken().join("\n"));
             failed.insert(seed);
         }
     }

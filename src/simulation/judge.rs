@@ -57,6 +57,8 @@ pub(super) enum Finding {
     Uneven,
     BudgetMissed,
     SourceLimitMissed,
+    /// A will was held, although `goodbye.hold` is 0.
+    HeldUnasked,
 
     /// A will was cancelled by the same CONNECT, by a new client id, or in the old process of an
     /// upgrade.
@@ -205,6 +207,9 @@ impl Judge<'_> {
     fn judge_link(&mut self, link: &Link) {
         let device = self.brokers.devices[link.device];
         self.judge_wait(link);
+        if link.was_held && self.hold == 0 {
+            self.add(Finding::HeldUnasked, link);
+        }
         let Some(left_at) =
             link.left_at.filter(|_| link.close.is_some_and(|(_, reason)| reason.is_planned()))
         else {

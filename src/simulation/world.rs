@@ -491,7 +491,7 @@ impl World {
     pub(super) fn is_quiet(&self) -> bool {
         let is_idle = |process: &Arc<Process>| {
             let closer = &process.lifecycle.closer;
-            process.accepts()
+            (process.accepts() || self.is_kept(process))
                 && closer.goodbyes.holds.held() == 0
                 && closer.jobs("").iter().all(|job| job.left == 0)
         };
@@ -518,11 +518,37 @@ impl World {
             eligibility == Eligibility::Open
                 || self.setup.has_zones && eligibility == Eligibility::Trial
         };
-        self.running(None).iter().all(|process| {
+        let running = self.running(None);
+        let kept = running.iter().filter(|process| self.is_kept(process)).count();
+        // An old process balances nothing, and `cluster` is the member that it no longer is.
+        running.iter().filter(|process| !self.is_kept(process)).all(|process| {
             let snapshot = Arc::clone(&process.pool().snapshot().borrow());
-            process.cluster().view().borrow().members() as usize == self.setup.instances
+            process.cluster().view().borrow().members() as usize == self.setup.instances + kept
                 && snapshot.endpoints.iter().all(|view| is_used(view.eligibility()))
         })
+    }
+
+    /// What [`Self::is_whole`] reads, a line for each process.
+    pub(super) fn describe_views(&self) -> String {
+        let describe = |process: &Arc<Process>| {
+            let snapshot = Arc::clone(&process.pool().snapshot().borrow());
+            let brokers: Vec<_> =
+                snapshot.endpoints.iter().map(|view| view.eligibility()).collect();
+            let (members, is_kept) =
+                (process.cluster().view().borrow().members(), self.is_kept(process));
+            format!(
+                "\n  process {}, kept: {is_kept}, {members} members, {brokers:?}",
+                process.number
+            )
+        };
+        self.running(None).iter().map(describe).collect()
+    }
+
+    /// Whether it is an old process that runs for as long as it has clients.
+    fn is_kept(&self, process: &Process) -> bool {
+        !process.accepts()
+            && self.processes.lock()[process.number].signal.is_none()
+            && process.lifecycle.active_config.borrow().config.instance.handover_drain.is_zero()
     }
 
     /// The open connections of each instance to each broker.
