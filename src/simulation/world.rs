@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_tier::balance::Eligibility;
+use tidegate_tier::health::snapshot::EndpointSnapshot;
 use tidegate_tier::members::view::MemberState;
 
 #[derive(Clone, Debug)]
@@ -533,7 +534,7 @@ impl World {
         let describe = |process: &Arc<Process>| {
             let snapshot = Arc::clone(&process.pool().snapshot().borrow());
             let brokers: Vec<_> =
-                snapshot.endpoints.iter().map(|view| view.eligibility()).collect();
+                snapshot.endpoints.iter().map(EndpointSnapshot::eligibility).collect();
             let (members, is_kept) =
                 (process.cluster().view().borrow().members(), self.is_kept(process));
             format!(
