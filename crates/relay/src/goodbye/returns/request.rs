@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unserved_client_is_a_comeback_of_nobody_for_releases_before_0_2() {
+    fn an_unserved_client_is_sent_as_a_refused_comeback_without_keys() {
         let request = WillRequest::Comebacks(vec![AgedComeback(Comeback::unserved(key(3)), 20)]);
         let text = r#"comebacks [[{"keys":{"id":null,"login":null,"topic":null},"stage":"Refused","unserved":3},20]]"#;
         assert_eq!(request.encode(), text);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn so_is_a_denied_client_for_releases_up_to_0_2() {
+    fn a_denied_client_is_sent_as_a_refused_comeback_without_keys() {
         let request = WillRequest::Comebacks(vec![AgedComeback(Comeback::denied(key(3)), 20)]);
         let text = r#"comebacks [[{"keys":{"id":null,"login":null,"topic":null},"stage":"Refused","denied":3},20]]"#;
         assert_eq!(request.encode(), text);
