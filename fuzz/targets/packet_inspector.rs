@@ -22,7 +22,8 @@ fuzz_target!(|input: &[u8]| {
     let (limits, size) = (limits(*choice), usize::from(*size).max(1));
     let version = [Version::V5, Version::V311][usize::from(choice & 1)];
     let early = EarlyPacket::find(&stream[..size.min(stream.len())]);
-    assert!(early.is_none() || early == EarlyPacket::find(stream), "later bytes change nothing");
+    assert!(early <= EarlyPacket::find(stream), "later bytes take nothing away");
+    assert_eq!(EarlyPacket::find(EarlyPacket::whole(stream)), EarlyPacket::find(stream));
     let now = Instant::now();
     let start = (PacketInspector::new(version, now), now);
     let whole = judge(start, &limits, stream, usize::MAX, false);

@@ -148,6 +148,7 @@ impl PoolDependencies {
             events: pool.events(),
             dual_stack: pool.dual_stack.clone(),
             recheck: rechecks,
+            api_checks: Arc::clone(&pool.api_checks),
             shared,
             seed,
         };

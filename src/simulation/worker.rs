@@ -301,6 +301,10 @@ impl Dialer for SimulatedDialer<'_> {
         Ok(BrokerAnswer { verdict, reply: Vec::new(), keep_alive: KeepAlive::Server(None) })
     }
 
+    fn send_requests(&self, _: &mut SimulatedLink) {
+        unreachable!("no simulated device subscribes ahead")
+    }
+
     fn count_retry(&self) {}
 }
 

@@ -272,6 +272,37 @@ async fn a_client_that_has_closed_its_sending_side_waits_longer_if_it_has_publis
     assert_eq!(rest, PUBLISH);
 }
 
+/// The close is passed on at once if it is late, and otherwise follows the CONNACK.
+#[tokio::test]
+async fn requests_ahead_of_the_connack_reach_the_broker_once_and_within_the_packet_limits() {
+    const SUBSCRIBE: &[u8] = b"\x82\x06\0\x01\0\x01t\x01";
+    const TOO_LONG: &[u8] = b"\x82\x14\0\x02\0\x0fmuch/too/long/t\x01";
+    let play = async |pause_ms, sent: &[&[u8]], expected: &[&[u8]]| {
+        let broker = ManualBroker::start().await;
+        let rig = Rig::start_limited(&[broker.addr()], "mqtt.limits.packet_bytes_max = 20");
+        rig.wait_eligible(1).await;
+        let mut client = TcpStream::connect(rig.addr("limited")).await.unwrap();
+        client.write_all(&Connect::new(Version::V311, "c").bytes()).await.unwrap();
+        let mut socket = broker.accept().await;
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        client.write_all(&sent.concat()).await.unwrap();
+        client.shutdown().await.unwrap();
+        if pause_ms == 0 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            socket.write_all(CONNACK).await.unwrap();
+        }
+        let mut rest = Vec::new();
+        within("the end", socket.read_to_end(&mut rest)).await.unwrap();
+        assert_eq!(rest, expected.concat(), "after {pause_ms} ms");
+    };
+    let leaves: &[&[u8]] = &[SUBSCRIBE, b"\xe0\0"];
+    tokio::join!(
+        play(0, leaves, leaves),
+        play(400, leaves, leaves),
+        play(400, &[SUBSCRIBE, TOO_LONG], &[SUBSCRIBE]),
+    );
+}
+
 #[tokio::test]
 async fn empty_kick_and_a_stop_close_a_client_that_waits_for_its_connack() {
     for cause in ["empty", "kick", "stop"] {

@@ -8,6 +8,7 @@ use super::checker::Checker;
 use super::pace::ProbePace;
 use super::prober::{NetworkProber, Prober, VirtualProber};
 use super::stats::ProbeStats;
+use crate::pool::{ApiChecks, ApiQuestions};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tidegate_runtime::dual_stack::DualStack;
@@ -17,6 +18,7 @@ use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::probe_sharing::{ProberSet, endpoint_key};
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
 /// The inputs and outputs of one pool's checkers.
@@ -36,6 +38,8 @@ pub struct ProbeManager {
     /// may drop requests when the queue is full: an endpoint is probed at most every
     /// `fast_interval` / 5 anyway.
     pub recheck: mpsc::Receiver<EndpointId>,
+    /// Brokers of which clients have to know whether their API is open.
+    pub api_checks: Arc<ApiChecks>,
     /// Which member probes which endpoint, when members share the probing; `None`: this one probes
     /// all.
     pub shared: watch::Receiver<Option<ProberSet>>,
@@ -74,6 +78,7 @@ impl ProbeManager {
             stats: Arc::clone(&stats),
             tasks: tasks.clone(),
             checkers: BTreeMap::new(),
+            api_checked_at: None,
         };
         // Checkers end with `probes`, which holds their guards.
         tasks.spawn(probes.follow());
@@ -88,6 +93,7 @@ struct Probes<P, F> {
     stats: Arc<ProbeStats>,
     tasks: Tasks,
     checkers: BTreeMap<EndpointId, CheckerHandle>,
+    api_checked_at: Option<Instant>,
 }
 
 struct CheckerHandle {
@@ -111,7 +117,19 @@ impl<P: Prober, F: Fn(&Settings) -> P> Probes<P, F> {
                 Ok(()) = self.manager.shared.changed() => {}
                 Ok(()) = self.manager.settings.changed() => self.restart(),
                 Some(endpoint) = self.manager.recheck.recv() => self.recheck(endpoint),
+                questions = self.manager.api_checks.take(&mut self.api_checked_at) => {
+                    self.check_apis(questions);
+                }
             }
+        }
+    }
+
+    fn check_apis(&self, questions: ApiQuestions) {
+        for (endpoint, answer) in questions {
+            let prober = Arc::clone(&self.prober);
+            self.tasks.spawn(async move {
+                answer.send_replace(prober.is_api_closed(endpoint).await);
+            });
         }
     }
 

@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 struct Scripted {
     script: Arc<Vec<ScriptedResult>>,
     probed: Arc<Mutex<Vec<(EndpointId, Instant)>>>,
+    api_checks: Arc<Mutex<Vec<Instant>>>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -42,9 +43,16 @@ impl Prober for Scripted {
             ScriptedResult::Hang => std::future::pending().await,
         }
     }
+
+    /// Only that of the first broker is.
+    async fn is_api_closed(&self, broker: EndpointId) -> bool {
+        self.api_checks.lock().unwrap().push(Instant::now());
+        broker == endpoint(1)
+    }
 }
 
 struct Bench {
+    api_checks: Arc<ApiChecks>,
     prober: Scripted,
     snapshot: watch::Sender<Arc<PoolSnapshot>>,
     events: mpsc::Receiver<PoolEvent>,
@@ -103,7 +111,7 @@ impl Bench {
         let (recheck, recheck_receiver) = mpsc::channel(1024);
         let (shared, shared_receiver) = watch::channel(set);
         let (settings, settings_receiver) = watch::channel(settings());
-        let tasks = Tasks::default();
+        let (tasks, api_checks) = (Tasks::default(), Arc::default());
         let manager = ProbeManager {
             dual_stack: DualStack::default(),
             pool: "emqx".to_owned(),
@@ -111,6 +119,7 @@ impl Bench {
             snapshot: snapshot_receiver,
             events: events_sender,
             recheck: recheck_receiver,
+            api_checks: Arc::clone(&api_checks),
             shared: shared_receiver,
             seed: 42,
         };
@@ -118,7 +127,18 @@ impl Bench {
         manager.spawn_with(move |_| cloned.clone(), &tasks);
         let Tasks { tracker, end: cancel, .. } = tasks;
         let started = Instant::now();
-        Self { prober, snapshot, events, recheck, settings, shared, tracker, cancel, started }
+        Self {
+            api_checks,
+            prober,
+            snapshot,
+            events,
+            recheck,
+            settings,
+            shared,
+            tracker,
+            cancel,
+            started,
+        }
     }
 
     fn probe_times(&self, last: u8) -> Vec<Duration> {
@@ -149,6 +169,25 @@ async fn a_new_endpoint_is_probed_at_once() {
     sleep(SECOND / 10).await;
     assert_eq!(bench.probe_times(1).len(), 1, "the old one is left in peace");
     assert_eq!(bench.probe_times(2), [SECOND / 10]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_storm_of_clients_shares_fifty_checks_of_an_api_a_second() {
+    let bench = Bench::start(&[], up([1, 2]));
+    let client = async |number: u32| {
+        sleep(SECOND * number / 2000).await;
+        let (broker, asked_at) = (endpoint(1 + u8::from(number % 2 == 1)), Instant::now());
+        assert_eq!(bench.api_checks.ask(broker, sleep).await, broker == endpoint(1));
+        assert!(asked_at.elapsed() <= SECOND / 40, "{:?}", asked_at.elapsed());
+        assert!(bench.prober.api_checks.lock().unwrap().last() >= Some(&asked_at), "it is fresh");
+    };
+    futures_util::future::join_all((0..2000).map(client)).await;
+    let checks = bench.prober.api_checks.lock().unwrap().len();
+    assert!(checks <= 2 * 52, "{checks}");
+
+    bench.cancel.cancel();
+    sleep(SECOND).await;
+    assert!(!bench.api_checks.ask(endpoint(1), sleep).await, "no answer keeps no client away");
 }
 
 #[tokio::test(start_paused = true)]

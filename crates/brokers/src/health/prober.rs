@@ -1,9 +1,10 @@
 //! The interface between checkers and probes: tests replace the [`Prober`] by one without sockets.
 
-use super::dial::{ConnectOptions, ProbeDeadline};
+use super::dial::{self, ConnectOptions, ProbeDeadline};
 use super::http::HttpProbe;
-use super::outcome::ProbeOutcome;
+use super::outcome::{ProbeError, ProbeOutcome};
 use super::{MqttLogin, Probe, Settings, addresses, http, mqtt, tcp};
+use crate::pool::API_CHECK_TIMEOUT;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::fmt;
@@ -23,6 +24,9 @@ pub(super) trait Prober: Send + Sync + 'static {
         target: &Target,
         timeout: Duration,
     ) -> impl Future<Output = ProbeOutcome> + Send;
+
+    /// Whether the port of the HTTP check refuses a connection.
+    fn is_api_closed(&self, endpoint: EndpointId) -> impl Future<Output = bool> + Send;
 }
 
 /// Answers probes without a network, for the simulation. It gets the probe's timeout.
@@ -40,6 +44,11 @@ impl fmt::Debug for VirtualProber {
 impl Prober for VirtualProber {
     async fn probe(&self, target: &Target, timeout: Duration) -> ProbeOutcome {
         self.0(target.id, timeout).await.into()
+    }
+
+    /// A probe without time for an answer shows what its connect meets.
+    async fn is_api_closed(&self, endpoint: EndpointId) -> bool {
+        matches!(self.0(endpoint, Duration::from_millis(1)).await, ProbeResult::PortOnly(_))
     }
 }
 
@@ -62,6 +71,14 @@ impl Prober for NetworkProber {
         };
         Box::pin(addresses::probe(&addresses, |address| self.probe_at(target, address, timeout)))
             .await
+    }
+
+    async fn is_api_closed(&self, endpoint: EndpointId) -> bool {
+        let Probe::Http { port: Some(port), .. } = self.settings.probe else { return false };
+        let api = SocketAddr::new(self.dual_stack.current(endpoint).ip(), port);
+        let deadline = ProbeDeadline::start(API_CHECK_TIMEOUT);
+        let knocked = dial::knock(api, &self.settings.sources, &deadline).await;
+        matches!(knocked, Err(ProbeError::Refused))
     }
 }
 

@@ -13,6 +13,7 @@ use tidegate_tier::health::pool_state::{
 };
 use tidegate_tier::health::service::SettingsProof;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
+use tidegate_tier::joining::outage::OutageWatch;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +29,7 @@ pub(super) struct Actor {
     /// When an unanswered CONNECT becomes overdue.
     review_at: Option<Instant>,
     settings_rx: watch::Receiver<PoolStateSettings>,
+    outage: OutageWatch,
 }
 
 impl Actor {
@@ -40,7 +42,16 @@ impl Actor {
         // Subscribed here and not in the task, so that a change before its first step is not
         // missed.
         let settings_rx = pool.settings_tx.subscribe();
-        Self { pool, state, publish, recheck, traffic: Vec::new(), review_at: None, settings_rx }
+        Self {
+            pool,
+            state,
+            publish,
+            recheck,
+            traffic: Vec::new(),
+            review_at: None,
+            settings_rx,
+            outage: OutageWatch::default(),
+        }
     }
 
     pub(super) async fn run(
@@ -142,11 +153,13 @@ impl Actor {
         }
     }
 
-    fn publish_snapshot(&self) {
+    fn publish_snapshot(&mut self) {
         let snapshot = self.state.snapshot();
         self.pool.departures.lock().observe(&snapshot, tidegate_runtime::clock::now());
         let may_lose = snapshot.endpoints.iter().any(EndpointSnapshot::may_lose_clients);
+        let wait = self.outage.observe(&snapshot, tidegate_runtime::clock::now());
         self.publish.send_replace(Arc::new(snapshot));
+        self.pool.outage.send_if_modified(|held| std::mem::replace(held, wait) != wait);
         self.pool
             .may_lose_clients
             .send_if_modified(|held| std::mem::replace(held, may_lose) != may_lose);

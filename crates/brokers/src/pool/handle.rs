@@ -9,7 +9,9 @@ use super::report::{self, EndpointReport};
 use super::source_limiter::SourceLimiter;
 use super::sources::{Lease, PortsUsedUp, SourceAddresses};
 use super::turns::Turns;
-use super::{ClientIdConflicts, Fallback, PickContext, PickReason, Settings, Slot, Zones};
+use super::{
+    ApiChecks, ClientIdConflicts, Fallback, Line, PickContext, PickReason, Settings, Slot, Zones,
+};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +56,8 @@ pub struct Pool {
     events_dropped: AtomicU64,
     pub(super) snapshot: watch::Receiver<Arc<PoolSnapshot>>,
     pub(super) may_lose_clients: watch::Sender<bool>,
+    /// Until when clients wait for a broker, while the pool has none.
+    pub(super) outage: watch::Sender<Option<Instant>>,
     pub(super) changed: Notify,
     /// Clients that wait for capacity at the endpoint chosen for them.
     pub(super) turns: Turns,
@@ -76,6 +80,10 @@ pub struct Pool {
     intake: Intake,
     handshakes: Intake,
     source_limiter: Arc<SourceLimiter>,
+    /// Keeps the connections of one client id in order.
+    pub line: Arc<Line>,
+    /// What clients have asked the probes.
+    pub api_checks: Arc<ApiChecks>,
     /// The brokers that have lost their clients and left DNS.
     pub departures: Mutex<Departures>,
     /// Finds the endpoints that are slower than the others.
@@ -186,6 +194,9 @@ impl Pool {
             events_dropped: AtomicU64::new(0),
             snapshot,
             may_lose_clients: watch::Sender::new(false),
+            outage: watch::Sender::new(None),
+            line: Arc::default(),
+            api_checks: Arc::default(),
             changed: Notify::new(),
             turns: Turns::default(),
             dual_stack: DualStack::default(),

@@ -7,10 +7,11 @@
 //! `tidegate_tier::health::pool_state`.
 //!
 //! Reading order: `settings`, `handle`, `picking`, `slot`, `claims` and `turns` (one connection),
-//! `actor`, `intake` and `source_limiter` (limits), `fallback`, `late_answers`, `comparison`,
-//! `client_id_conflicts`, `sources`, `zones`, `report`, `collector`.
+//! `actor`, `intake` and `source_limiter` (limits), `line`, `api_checks` and `fallback` (outages),
+//! `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`, `collector`.
 
 mod actor;
+mod api_checks;
 mod claims;
 pub mod client_id_conflicts;
 mod collector;
@@ -19,6 +20,7 @@ pub mod fallback;
 mod handle;
 mod intake;
 mod late_answers;
+mod line;
 mod picking;
 mod report;
 mod settings;
@@ -30,6 +32,8 @@ mod tests;
 mod turns;
 mod zones;
 
+pub use api_checks::ApiChecks;
+pub(crate) use api_checks::{API_CHECK_TIMEOUT, ApiQuestions};
 pub use client_id_conflicts::ClientIdConflicts;
 pub use collector::PoolCollector;
 pub use comparison::Comparison;
@@ -37,6 +41,7 @@ pub use fallback::{Fallback, FallbackSettings};
 pub use handle::Pool;
 pub use intake::Overloaded;
 pub use late_answers::LateAnswer;
+pub use line::{Line, Place};
 pub use picking::PickError;
 pub use report::{EndpointReport, comparable};
 pub use settings::{

@@ -227,6 +227,19 @@ impl Pool {
         unfit
     }
 
+    /// Until when clients wait for a broker. `None`: the pool has one, or its outage has lasted too
+    /// long. The rule is in [`tidegate_tier::joining::outage`].
+    pub fn outage_wait(&self) -> Option<tokio::time::Instant> {
+        let until = tokio::time::Instant::from((*self.outage.borrow())?);
+        (tokio::time::Instant::now() < until).then_some(until)
+    }
+
+    /// Returns when the pool has a broker that clients can try. Cancel-safe.
+    pub async fn outage_over(&self) {
+        // The pool has the sender, so the channel stays open.
+        let _open = self.outage.subscribe().wait_for(Option::is_none).await.is_ok();
+    }
+
     /// How long a broker may take to restart before its clients go to a backup. Computed by
     /// [`tidegate_tier::joining::failover::restart_time`].
     pub fn restart_time(&self) -> Duration {

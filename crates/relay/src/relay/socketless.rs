@@ -2,12 +2,13 @@
 //! search for a broker and its steps towards the holds.
 
 use super::buffered::BufferCharge;
+use super::connect::arrival::Arrival;
 use super::connect::comeback::ComebackState;
 use super::connect::dialer::{BrokerVerdict, ClientEnd, Dialer, FoundBroker};
 use super::connect::pending_client::route_key;
 use super::connect::route::may_fall_back;
 use super::connect::search::BrokerSearch;
-use super::connect::searching_client::SearchingClient;
+use super::connect::searching_client::{SearchState, SearchingClient};
 use super::connection::Connection;
 use super::details::ConnectionOrigin;
 use super::forward::layers::TransportLayers;
@@ -132,6 +133,7 @@ impl SocketlessConnection {
         dialer: &D,
         client_end: impl Future<Output = ClientEnd> + Clone,
     ) -> Option<(Slot, D::Link)> {
+        let arrival = Arrival::now(&pools[0].pool);
         for (index, SocketlessPool { pool, origin }) in pools.iter().enumerate() {
             if !pool.fallback().accepts_client() && pool.fallback().takes_over() {
                 continue;
@@ -144,6 +146,7 @@ impl SocketlessConnection {
                 origin,
                 goodbyes: &self.listener.goodbyes,
                 comeback: &self.comeback,
+                arrival: &arrival,
                 pool,
                 settings: &settings,
                 has_fallback: index + 1 < pools.len(),
@@ -153,7 +156,7 @@ impl SocketlessConnection {
                 route_key: route_key.as_deref(),
                 is_mqtt: true,
                 started: tokio::time::Instant::now(),
-                state: Mutex::default(),
+                state: Mutex::new(SearchState::after(&arrival)),
             };
             match BrokerSearch::new(&searcher).run(client_end.clone()).await {
                 Ok(FoundBroker { slot, link, answer, .. }) => {

@@ -88,6 +88,18 @@ impl Attempts {
         self.phase == Phase::Refused
     }
 
+    /// Whether a broker has refused the TCP connection. The whole cluster may then be stopping, so
+    /// with the HTTP check, the client only goes to a broker whose API is still open.
+    pub fn has_met_closed_port(&self) -> bool {
+        self.ends.iter().any(|(_, end)| *end == AttemptEnd::TcpRefused)
+    }
+
+    /// Whether the client may wait for the end of an outage. One that a broker has refused gets
+    /// that answer instead.
+    pub fn may_outlast_outage(&self, client: ClientState) -> bool {
+        self.phase == Phase::Searching && self.is_waiting(client)
+    }
+
     /// The brokers that the next attempt must not use.
     pub fn excluded(&self) -> &[EndpointId] {
         &self.excluded
@@ -158,7 +170,8 @@ impl Attempts {
         }
     }
 
-    /// Gives a client that waits for a fallback all of its attempts again, unless it was refused.
+    /// Gives a client that has waited for a broker or a fallback all of its attempts again, unless
+    /// it was refused.
     pub fn start_over(&mut self) {
         if self.was_refused() {
             self.phase = Phase::Over;
@@ -247,6 +260,20 @@ mod tests {
             attempts.record(endpoint(2), read, TryAnotherBroker);
             assert!(!attempts.has_next(ClientState::Published) && attempts.has_next(Connected));
         }
+    }
+
+    #[test]
+    fn only_a_waiting_client_that_no_broker_has_refused_outlasts_an_outage() {
+        let mut attempts = Attempts::new(1);
+        attempts.record(endpoint(1), ClosedUnread, TryAnotherBroker);
+        assert!(!attempts.has_next(Connected) && !attempts.has_met_closed_port());
+        let clients = [Connected, ClientState::Published, ClientState::HalfClosed];
+        assert_eq!(clients.map(|client| attempts.may_outlast_outage(client)), [true, true, false]);
+        attempts.record(endpoint(2), TcpRefused, TryAnotherBroker);
+        attempts.start_over();
+        assert!(attempts.has_next(Connected) && attempts.has_met_closed_port());
+        attempts.record(endpoint(3), BrokerBusy, TryOneMoreBroker);
+        assert!(!attempts.may_outlast_outage(Connected));
     }
 
     /// Records a failure in a pool with a `connack_timeout`.

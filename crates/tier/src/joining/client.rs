@@ -4,6 +4,7 @@
 //! that has given up sends the same FIN. That one may soon be connected elsewhere, and a broker
 //! that does not learn of its end lets the old CONNECT take over the new session.
 
+use crate::balance::WAIT_MAX;
 use std::time::{Duration, Instant};
 use tidegate_wire::mqtt::EarlyPacket;
 
@@ -13,10 +14,15 @@ const HALF_CLOSED_WITHIN: Duration = Duration::from_millis(250);
 /// How long a CONNACK is still relayed to a client that has closed, and has published nothing.
 const CONNACK_WAIT: Duration = Duration::from_secs(5);
 
+/// A client that has closed begins no attempt later than this after its CONNECT. Its device may
+/// have given up and connected again, and the old attempt would take over that session. HAProxy's
+/// four attempts end at this time, too.
+pub const LAST_ATTEMPT_AFTER: Duration = Duration::from_secs(8);
+
 /// How far the search for a broker has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SearchStage {
-    /// The client waits for the pool's `admission`.
+    /// The client waits for the end of an outage, or for the pool's `admission`.
     #[default]
     Queued,
     /// No broker has a request of this client.
@@ -34,9 +40,11 @@ pub enum SentAhead {
     Nothing,
     /// A message.
     Publish,
-    /// A DISCONNECT that cancels the will.
+    /// No message, but packets that change the session, such as a SUBSCRIBE.
+    Requests,
+    /// Only a DISCONNECT that cancels the will.
     Disconnect,
-    /// Other packets, or a part of one.
+    /// Pings, or a part of a packet.
     Other,
 }
 
@@ -45,6 +53,7 @@ impl SentAhead {
     pub fn of(bytes: &[u8]) -> Self {
         match EarlyPacket::find(bytes) {
             Some(EarlyPacket::Publish) => Self::Publish,
+            Some(EarlyPacket::Request) => Self::Requests,
             Some(EarlyPacket::Disconnect) => Self::Disconnect,
             None if bytes.is_empty() => Self::Nothing,
             None => Self::Other,
@@ -73,7 +82,7 @@ impl LoginEnd {
         match (sent, is_first_broker) {
             (SentAhead::Disconnect, _) | (_, false) => Self::Disconnect,
             (SentAhead::Nothing, true) => Self::Reset,
-            (SentAhead::Publish | SentAhead::Other, true) => Self::Close,
+            (SentAhead::Publish | SentAhead::Requests | SentAhead::Other, true) => Self::Close,
         }
     }
 }
@@ -86,9 +95,11 @@ pub enum ClientState {
     Connected,
     /// The client has closed together with its CONNECT, and waits for the answer.
     HalfClosed,
-    /// The client has published and closed, as sensors do. Its messages are lost if the wait ends.
+    /// The client has published and closed, as sensors do, or has closed right behind other
+    /// requests. Its packets are lost if the wait ends.
     Published,
-    /// The client has given up. Its broker gets the close at once, as behind a plain proxy.
+    /// The client has given up. Its broker gets its requests and its close at once, as behind a
+    /// plain proxy.
     GivenUp(SentAhead),
     /// Nothing is left to do for the client.
     Gone,
@@ -100,6 +111,7 @@ impl ClientState {
         let is_late = after > HALF_CLOSED_WITHIN;
         match stage {
             _ if sent == SentAhead::Publish => Self::Published,
+            _ if sent == SentAhead::Requests && !is_late => Self::Published,
             SearchStage::AwaitingConnack(_) if is_late || sent == SentAhead::Disconnect => {
                 Self::GivenUp(sent)
             }
@@ -109,11 +121,11 @@ impl ClientState {
     }
 
     /// How long a client that has closed still waits for the broker that has its CONNECT.
-    pub const fn patience(self, join_timeout: Duration) -> Duration {
+    pub const fn patience(self) -> Duration {
         match self {
             Self::Gone => Duration::ZERO,
             Self::HalfClosed | Self::GivenUp(_) => CONNACK_WAIT,
-            Self::Connected | Self::Published => join_timeout,
+            Self::Connected | Self::Published => WAIT_MAX,
         }
     }
 }
@@ -123,7 +135,7 @@ mod tests {
     use super::*;
     use crate::fixtures::start;
     use ClientState::{GivenUp, Gone, HalfClosed, Published};
-    use SentAhead::{Disconnect, Nothing, Other, Publish};
+    use SentAhead::{Disconnect, Nothing, Other, Publish, Requests};
 
     #[test]
     fn a_close_means_what_its_time_its_packet_and_the_stage_say() {
@@ -136,6 +148,8 @@ mod tests {
             (Other, 251, [Gone, Gone, GivenUp(Other)]),
             (Disconnect, 1, [Gone, HalfClosed, GivenUp(Disconnect)]),
             (Disconnect, 251, [Gone, Gone, GivenUp(Disconnect)]),
+            (Requests, 250, [Published; 3]),
+            (Requests, 251, [Gone, Gone, GivenUp(Requests)]),
             (Publish, 0, [Published; 3]),
             (Publish, 9000, [Published; 3]),
         ] {
@@ -153,6 +167,7 @@ mod tests {
             (b"\x30", LoginEnd::Close),
             (b"\x30\x03\0\x01t", LoginEnd::Close),
             (b"\xe0\x01\x04", LoginEnd::Close),
+            (b"\x82\x06\0\x01\0\x01t\0\xe0\0", LoginEnd::Close),
             (b"\xe0\0", LoginEnd::Disconnect),
         ] {
             let sent = SentAhead::of(bytes);

@@ -2,10 +2,13 @@
 //! `balance` chooses each broker.
 //!
 //! Reading order: `failover` (what follows a failed attempt), `attempts` (the limits of a search),
-//! `client` (a client that closes before its CONNACK), `budget`, `logins`.
+//! `outage` (the wait for a broker), `client` (a client that closes before its CONNACK), `order` (of
+//! the connections of one client id), `budget`, `logins`.
 
 pub mod attempts;
 pub mod budget;
 pub mod client;
 pub mod failover;
 pub mod logins;
+pub mod order;
+pub mod outage;

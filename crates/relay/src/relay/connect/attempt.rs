@@ -15,7 +15,7 @@ use tidegate_tier::balance::{SILENT_AFTER, WAIT_MAX};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure};
 use tidegate_tier::joining::attempts::Attempts;
-use tidegate_tier::joining::client::{ClientState, LoginEnd, SearchStage};
+use tidegate_tier::joining::client::{ClientState, LoginEnd, SearchStage, SentAhead};
 use tidegate_tier::joining::failover::AttemptEnd;
 use tidegate_tier::joining::logins::FAILED_AFTER;
 use tokio::time::Instant;
@@ -44,7 +44,7 @@ pub(super) struct Answered<L> {
     pub(super) link: L,
     pub(super) answer: BrokerAnswer,
     pub(super) at: Instant,
-    /// The time of the attempt, without that for the release of a held will.
+    /// The time of the attempt, without that for the release of a held will and the API's check.
     pub(super) latency: Duration,
 }
 
@@ -63,9 +63,15 @@ pub(super) struct Attempt<'a, D> {
 impl<D: Dialer> Attempt<'_, D> {
     pub(super) async fn run(&self, limits: &mut SearchLimits<D::Link>) -> Outcome<D::Link> {
         let SearchingClient { pool, settings, .. } = self.searcher;
+        let unread = |kind: ConnectFailure| (AttemptEnd::before_connect(kind), kind.into());
         let opened = self.open(limits).await;
-        let mut link = opened.map_err(|kind| (AttemptEnd::before_connect(kind), kind.into()))?;
-        let waited = self.searcher.release_will().await;
+        let mut link = opened.map_err(unread)?;
+        let mut waited = Duration::ZERO;
+        if limits.attempts.has_met_closed_port() {
+            // Boxed because hardly any client waits there.
+            waited = Box::pin(self.check_api()).await.map_err(unread)?;
+        }
+        waited += self.searcher.release_will().await;
         let sent_at = Instant::now();
         let answer = self.exchange(&mut link, sent_at, limits).await;
         let state = self.searcher.enter(SearchStage::Connecting);
@@ -107,6 +113,17 @@ impl<D: Dialer> Attempt<'_, D> {
         Ok(link)
     }
 
+    /// A broker whose API has closed stops or starts, and counts as one that refuses connections.
+    /// Returns the time of the check.
+    async fn check_api(&self) -> Result<Duration, ConnectFailure> {
+        let began = Instant::now();
+        let sleep = |span| self.searcher.sleep(span);
+        if self.searcher.pool.has_api_closed(self.endpoint, sleep).await {
+            return Err(ConnectFailure::TcpRefused);
+        }
+        Ok(began.elapsed())
+    }
+
     async fn upgrade(
         &self,
         link: &mut D::Link,
@@ -145,6 +162,9 @@ impl<D: Dialer> Attempt<'_, D> {
                     return Some(answer);
                 }
                 sent = self.searcher.given_up(), if open.state == RequestState::Sent => {
+                    if sent == SentAhead::Requests {
+                        self.searcher.dialer.send_requests(open.link);
+                    }
                     open.close_sending(LoginEnd::of_given_up(sent, self.is_first));
                 }
                 () = &mut wait => return None,
@@ -166,6 +186,7 @@ impl<D: Dialer> Attempt<'_, D> {
         connection.details().awaited = Some(Box::new(awaited));
         dialer.sleep_until(answer_by.min(sent_at + FAILED_AFTER)).await;
         report_unserved(&goodbyes.returns, origin, connection);
+        self.searcher.arrival.step_aside();
         let Some(timeout) = settings.connack_timeout else {
             dialer.sleep_until(sent_at + SILENT_AFTER).await;
             if !pool.has_answered_since(self.endpoint, sent_at) {

@@ -40,6 +40,9 @@ pub trait Dialer {
         link: &mut Self::Link,
     ) -> impl Future<Output = Result<BrokerAnswer, AttemptFailure>>;
 
+    /// Passes on what a client that has given up has sent behind its CONNECT.
+    fn send_requests(&self, link: &mut Self::Link);
+
     /// Counts an attempt after the first.
     fn count_retry(&self);
 }

@@ -1,10 +1,11 @@
 //! Joins a client to a broker. The client gets one CONNACK, however many brokers were tried.
 
+use super::arrival::Arrival;
 use super::comeback::ComebackState;
 use super::dialer::{BrokerAnswer, BrokerVerdict, ClientEnd, FoundBroker, KeepAlive};
 use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
 use super::search::BrokerSearch;
-use super::searching_client::SearchingClient;
+use super::searching_client::{SearchState, SearchingClient};
 use super::sockets::{SocketDialer, SocketLink};
 use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::JoinedStreams;
@@ -20,7 +21,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use tidegate_runtime::close_reason::CloseReason;
-use tidegate_tier::joining::client::SentAhead;
+use tidegate_tier::joining::client::{LAST_ATTEMPT_AFTER, SentAhead};
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{self, Framer};
 use tokio::time::Instant;
@@ -35,6 +36,7 @@ pub(crate) async fn join(
     client: &mut PendingClient,
     guard: &mut ConnectionGuard,
     comeback: &ComebackState,
+    arrival: &Arrival,
 ) -> Result<JoinedBroker, JoinRefusal> {
     let started = Instant::now();
     let context = Arc::clone(&guard.context);
@@ -47,12 +49,14 @@ pub(crate) async fn join(
     if connect_info.is_none() {
         std::mem::swap(&mut early, leftover);
     }
+    let ahead = Mutex::new(std::mem::take(leftover));
     let dialer = SocketDialer {
         connection: &connection,
         context: &context,
         pool,
         connect_info,
         early: &early,
+        leftover: &ahead,
         peer,
         local,
         proxy_tlvs,
@@ -65,6 +69,7 @@ pub(crate) async fn join(
         origin: &context.origin,
         goodbyes: &context.goodbyes,
         comeback,
+        arrival,
         pool: &context.pool,
         settings: pool,
         has_fallback: context.fallback.is_some(),
@@ -74,10 +79,17 @@ pub(crate) async fn join(
         route_key: connect_info.and_then(|connect_info| connect_info.route_key.as_deref()),
         is_mqtt: connect_info.is_some(),
         started,
-        state: Mutex::default(),
+        state: Mutex::new(SearchState::after(arrival)),
     };
     let mut search = BrokerSearch::new(&searcher);
-    let outcome = search.run(read_until_end(stream, leftover, guard, connect_info)).await;
+    let client_end = async {
+        match connect_info {
+            Some(connect_info) => read_until_end(stream, &ahead, guard, connect_info).await,
+            None => watch_for_end(stream, guard, arrival).await,
+        }
+    };
+    let outcome = search.run(client_end).await;
+    *leftover = std::mem::take(&mut ahead.lock());
     if outcome.is_err() && connect_info.is_none() && context.fallback.is_some() {
         // Keep the client's early bytes for a broker of the fallback pool.
         leftover.extend_from_slice(&early);
@@ -92,27 +104,45 @@ pub(crate) async fn join(
 
 /// Reads what the client sends after its CONNECT into `leftover`, where it stays if this is
 /// cancelled.
-///
-/// A `tcp` client is not read: in a protocol in which the server sends first, it may have closed
-/// its sending side for good.
 async fn read_until_end(
     stream: &mut Stream,
-    leftover: &mut Vec<u8>,
+    leftover: &Mutex<Vec<u8>>,
     guard: &mut ConnectionGuard,
-    connect_info: Option<&ConnectInfo>,
+    connect_info: &ConnectInfo,
 ) -> ClientEnd {
     poll_fn(|task| {
         // A client may wait here for seconds, and be revoked meanwhile.
         guard.serve_recheck(stream.tls());
-        while let Some(connect_info) = connect_info
-            && leftover.len() < LEFTOVER_BYTES_MAX
-        {
+        let leftover = &mut *leftover.lock();
+        while leftover.len() < LEFTOVER_BYTES_MAX {
             let read = ready!(pin!(stream.read_into(leftover)).poll(task));
             match read {
                 Ok(0) => return Poll::Ready(ClientEnd::Closed(SentAhead::of(leftover))),
                 Ok(_) => guard.charge_setup(connect_info.bytes.capacity() + leftover.capacity()),
                 Err(_) => return Poll::Ready(ClientEnd::Reset),
             }
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+/// A `tcp` client is not read: in a protocol in which the server sends first, it may have closed
+/// its sending side for good. So it counts as a sensor if it has closed, which only matters when
+/// the time for a sensor's attempts is over.
+async fn watch_for_end(
+    stream: &Stream,
+    guard: &mut ConnectionGuard,
+    arrival: &Arrival,
+) -> ClientEnd {
+    let connection = Arc::clone(&guard.connection);
+    let mut timer = pin!(connection.waker.sleep_until(arrival.at + LAST_ATTEMPT_AFTER));
+    let mut is_late = false;
+    poll_fn(|task| {
+        guard.serve_recheck(stream.tls());
+        is_late = is_late || timer.as_mut().poll(task).is_ready();
+        if is_late && stream.peer_has_closed() {
+            return Poll::Ready(ClientEnd::Closed(SentAhead::Publish));
         }
         Poll::Pending
     })

@@ -4,9 +4,10 @@
 //! `pending_client`. `join` finds a broker by a `search`, which makes one `attempt` after the other
 //! by the rules of `tidegate_tier::joining`, while `searching_client` follows the client. These
 //! three also run in the simulation: `dialer` is their seam, and `sockets` its real side.
-//! `handshake` does TLS with either side, `comeback` ends the hold of a will, and `reject` closes a
-//! refused client.
+//! `arrival` keeps the order of one client id, `handshake` does TLS with either side, `comeback`
+//! ends the hold of a will, and `reject` closes a refused client.
 
+pub(super) mod arrival;
 mod attempt;
 pub(super) mod comeback;
 pub(super) mod dialer;

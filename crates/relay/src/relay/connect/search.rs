@@ -7,6 +7,7 @@ use super::pending_client::JoinRefusal;
 use super::searching_client::SearchingClient;
 use crate::relay::details::FailedAttempt;
 use crate::relay::end::ConnectionEnd;
+use std::time::Duration;
 use tidegate_brokers::pool::fallback::BrokerRequest;
 use tidegate_brokers::pool::{PickError, PickReason, PickRequest, Slot, Suspicion};
 use tidegate_runtime::close_reason::CloseReason;
@@ -14,11 +15,12 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::health::unserved::{self, UnservedCause};
 use tidegate_tier::joining::attempts::{Attempts, NoBrokerStep};
-use tidegate_tier::joining::client::{ClientState, SearchStage};
+use tidegate_tier::joining::client::{ClientState, LAST_ATTEMPT_AFTER, SearchStage};
 use tidegate_tier::joining::failover::{
     AttemptEnd, Destination, NextStep, PROMPT, RETRY_PAUSE, Situation, next_step,
 };
 use tidegate_tier::joining::logins::FAILED_AFTER;
+use tidegate_tier::joining::order::LAST_CHANCE;
 use tokio::time::Instant;
 
 type SearchResult<L> = Result<FoundBroker<L>, JoinRefusal>;
@@ -43,10 +45,15 @@ struct Refusals {
 pub(crate) struct BrokerSearch<'a, D: Dialer> {
     searcher: &'a SearchingClient<'a, D>,
     limits: SearchLimits<D::Link>,
+    /// From then on, a client that has closed begins no attempt. It moves by the time that the
+    /// client waits for `admission`.
+    end_if_closed: Instant,
     /// The number of attempts so far.
     begun: u16,
     /// A slow failure has moved the deadline, which happens only once.
     has_moved_deadline: bool,
+    /// The attempts were broken off for the wait in an outage, which may be over already.
+    has_met_outage: bool,
     /// The failed attempts, oldest first.
     tried: Vec<FailedAttempt>,
     refusals: Refusals,
@@ -65,8 +72,10 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         Self {
             searcher,
             limits: SearchLimits { attempts, deadline, abandoned: Vec::new() },
+            end_if_closed: searcher.arrival.at + LAST_ATTEMPT_AFTER,
             begun: 0,
             has_moved_deadline: false,
+            has_met_outage: false,
             tried: Vec::new(),
             refusals: Refusals::default(),
             suspects: Vec::new(),
@@ -88,6 +97,12 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             request
                 .wait_for_fallback(|span| searcher.sleep(span), || searcher.is_connected())
                 .await;
+            // Such a client stays with the broker that may have its CONNECT.
+            if searcher.client() == ClientState::Published
+                && searcher.arrival.at.elapsed() >= LAST_ATTEMPT_AFTER
+            {
+                std::future::pending::<()>().await;
+            }
         };
         let mut outcome = tokio::select! {
             // Poll the broker's answer first, so that a client that has sent CONNECT and DISCONNECT
@@ -137,18 +152,72 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         self.begun == 0 && self.pick_error.is_some_and(|error| error != PickError::NoEndpoint)
     }
 
-    /// Waits for `admission`, and tries the brokers. In a pool with a fallback, the client then
-    /// stays until a broker is back or the fallback takes over.
+    /// Waits for a broker and for `admission`, and tries the brokers. In that order, because all
+    /// clients that have waited in an outage go on at the same moment.
     async fn serve(&mut self, request: Option<&BrokerRequest<'_>>) -> SearchResult<D::Link> {
+        loop {
+            // Boxed because hardly any client waits there.
+            if let Some(until) = self.outage_wait()
+                && !Box::pin(self.wait_out_outage(until)).await
+            {
+                self.pick_error = Some(PickError::NoEndpoint);
+                return Err(self.refusal());
+            }
+            self.wait_for_admission().await?;
+            let outcome = self.try_pool(request).await;
+            let waits = outcome.as_ref().is_err_and(is_an_outage)
+                && (std::mem::take(&mut self.has_met_outage) || self.outage_wait().is_some());
+            if !waits {
+                return outcome;
+            }
+        }
+    }
+
+    /// Until when the client waits for a broker, if the pool has none and it may.
+    fn outage_wait(&self) -> Option<Instant> {
+        let until = self.searcher.pool.outage_wait()?;
+        // With a fallback, `try_pool` does the waiting.
+        let may_wait = !self.searcher.has_fallback
+            && self.limits.attempts.may_outlast_outage(self.searcher.client())
+            && Instant::now() < self.last_start();
+        may_wait.then(|| until.min(self.limits.deadline))
+    }
+
+    /// Returns whether the search goes on.
+    async fn wait_out_outage(&mut self, until: Instant) -> bool {
+        let SearchingClient { pool, goodbyes, origin, connection, .. } = *self.searcher;
+        self.searcher.enter(SearchStage::Queued);
+        report_unserved(&goodbyes.returns, origin, connection);
+        let is_over = self.searcher.wait_for(pool.outage_over(), until, self.end_if_closed).await;
+        self.limits.attempts.start_over();
+        self.next_round();
+        is_over || self.limits.attempts.outlasts_stall
+    }
+
+    async fn wait_for_admission(&mut self) -> Result<(), ConnectionEnd> {
         let searcher = self.searcher;
+        let queued_at = searcher.settings.admission.map(|_| Instant::now());
         let client_id = || searcher.connection.details().client_id.clone();
         let admitted =
             searcher.pool.admit(searcher.peer.ip(), client_id, |span| searcher.sleep(span));
         admitted.await.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error))?;
         searcher.enter(SearchStage::Connecting);
-        if searcher.settings.admission.is_some() {
-            self.limits.deadline += searcher.started.elapsed();
-        }
+        let waited = queued_at.map_or(Duration::ZERO, |at| at.elapsed());
+        self.limits.deadline += waited;
+        self.end_if_closed += waited;
+        Ok(())
+    }
+
+    /// The end of the time in which the client may begin an attempt.
+    fn last_start(&self) -> Instant {
+        let deadline = self.limits.deadline;
+        if self.searcher.is_connected() { deadline } else { deadline.min(self.end_if_closed) }
+    }
+
+    /// Tries the brokers. In a pool with a fallback, the client then stays until a broker is back
+    /// or the fallback takes over.
+    async fn try_pool(&mut self, request: Option<&BrokerRequest<'_>>) -> SearchResult<D::Link> {
+        let searcher = self.searcher;
         loop {
             // End the hold before the pick, because the held connection may have the last place at
             // a broker. Do so only if a broker is open, so that a client that finds none keeps its
@@ -167,7 +236,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             }
             request.unserved(UnservedCause::of(self.failures()), searcher.is_connected());
             let is_useless = is_final && !request.expects_fallback(searcher.pool);
-            if is_useless || !self.is_waiting() || Instant::now() >= self.limits.deadline {
+            if is_useless || !self.is_waiting() || Instant::now() >= self.last_start() {
                 return outcome;
             }
             searcher.sleep(unserved::REPORT_INTERVAL).await;
@@ -179,8 +248,15 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     async fn try_brokers(&mut self) -> SearchResult<D::Link> {
         while self.limits.attempts.has_next(self.searcher.client()) {
             let now = Instant::now();
-            if now >= self.limits.deadline {
+            self.has_met_outage = self.outage_wait().is_some();
+            if self.has_met_outage || now >= self.last_start() {
                 break;
+            }
+            if let Some(wait) = self.wait_for_predecessor(now) {
+                // Boxed because hardly any client waits there.
+                Box::pin(wait).await;
+                self.limits.deadline += now.elapsed();
+                continue;
             }
             match self.pick().await {
                 Ok((slot, endpoint)) => {
@@ -192,8 +268,9 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                 }
                 Err(error) => match self.limits.attempts.record_no_broker() {
                     NoBrokerStep::AskAgain => {}
+                    NoBrokerStep::Pause(_) if self.outage_wait().is_some() => {}
                     NoBrokerStep::Pause(pause) => {
-                        let until = self.limits.deadline.min(Instant::now() + pause);
+                        let until = self.last_start().min(Instant::now() + pause);
                         self.searcher.dialer.sleep_until(until).await;
                         self.next_round();
                     }
@@ -205,6 +282,16 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             }
         }
         Err(self.refusal())
+    }
+
+    /// `None`: no earlier connection of the client's id holds it up.
+    fn wait_for_predecessor(&self, now: Instant) -> Option<impl Future<Output = ()> + use<'a, D>> {
+        let searcher = self.searcher;
+        let (has_left, until) = searcher.arrival.predecessor(|| searcher.client_key())?;
+        let last_chance = self.end_if_closed - LAST_CHANCE;
+        (now < last_chance || searcher.is_connected()).then_some(async move {
+            searcher.wait_for(has_left.cancelled(), until, last_chance).await;
+        })
     }
 
     fn is_waiting(&self) -> bool {
@@ -226,7 +313,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         let unfit =
             (self.limits.attempts.was_refused()).then(|| pool.unfit_for_retry(request.excluded));
         request.excluded = unfit.as_deref().unwrap_or(request.excluded);
-        pool.pick_until(&request, self.limits.deadline, |at| dialer.sleep_until(at)).await
+        pool.pick_until(&request, self.last_start(), |at| dialer.sleep_until(at)).await
     }
 
     /// Begins another round over the brokers. Every broker has failed this client once, so none of
@@ -317,7 +404,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             AttemptEnd::Reset | AttemptEnd::BrokerBusy | AttemptEnd::LateRefusal => {
                 is_of_client = self.record_refusal(&slot, end, failure);
             }
-            // With a fallback, `serve` does the waiting.
+            // With a fallback, `try_pool` does the waiting.
             AttemptEnd::ConnectTimeout | AttemptEnd::NoConnack => {
                 self.limits.attempts.outlasts_stall |=
                     kind == ConnectFailure::DialTimeout && !has_fallback;

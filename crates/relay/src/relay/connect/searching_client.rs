@@ -1,5 +1,6 @@
 //! A client that looks for a broker of one pool, and what happens if it closes meanwhile.
 
+use super::arrival::Arrival;
 use super::comeback::ComebackState;
 use super::dialer::{ClientEnd, Dialer};
 use crate::goodbye::Goodbyes;
@@ -24,6 +25,7 @@ pub(crate) struct SearchingClient<'a, D> {
     pub(crate) origin: &'a Arc<ConnectionOrigin>,
     pub(crate) goodbyes: &'a Goodbyes,
     pub(crate) comeback: &'a ComebackState,
+    pub(crate) arrival: &'a Arrival,
     pub(crate) pool: &'a Arc<Pool>,
     pub(crate) settings: &'a PoolSettings,
     pub(crate) has_fallback: bool,
@@ -34,7 +36,7 @@ pub(crate) struct SearchingClient<'a, D> {
     pub(crate) route_key: Option<&'a [u8]>,
     /// `false` on a `tcp` listener.
     pub(crate) is_mqtt: bool,
-    /// When the client's CONNECT was read.
+    /// When the search in this pool began.
     pub(crate) started: Instant,
     /// Never contended: the search and the reader of the client run in one task.
     pub(crate) state: Mutex<SearchState>,
@@ -47,6 +49,12 @@ pub(crate) struct SearchState {
     pub(super) client: ClientState,
     /// The client's close has counted as a failed login, so the broker's answer does not count.
     pub(super) is_login_counted: bool,
+}
+
+impl SearchState {
+    pub(crate) fn after(arrival: &Arrival) -> Self {
+        Self { client: arrival.client(), ..Self::default() }
+    }
 }
 
 impl<D: Dialer> SearchingClient<'_, D> {
@@ -80,7 +88,7 @@ impl<D: Dialer> SearchingClient<'_, D> {
         loop {
             // Time in a queue of ours does not count.
             let from = self.connect_sent_at().map_or_else(Instant::now, |at| at.max(closed_at));
-            let until = from + client.patience(self.join_timeout);
+            let until = from + client.patience();
             if until <= Instant::now() {
                 return;
             }
@@ -95,8 +103,14 @@ impl<D: Dialer> SearchingClient<'_, D> {
         state.is_login_counted = waited > FAILED_AFTER;
         state.client = match end {
             ClientEnd::Reset => ClientState::Gone,
-            ClientEnd::Closed(early) => ClientState::closed(early, now - self.started, state.stage),
+            _ if state.client == ClientState::Published => ClientState::Published,
+            ClientEnd::Closed(early) => {
+                ClientState::closed(early, now - self.arrival.at, state.stage)
+            }
         };
+        if state.client == ClientState::Published {
+            self.arrival.record_published(self.client_key().filter(|_| waited < FAILED_AFTER));
+        }
         state.client
     }
 
@@ -123,6 +137,27 @@ impl<D: Dialer> SearchingClient<'_, D> {
 
     pub(super) fn sleep(&self, span: Duration) -> impl Future<Output = ()> {
         self.dialer.sleep_until(Instant::now() + span)
+    }
+
+    /// Waits for `event`: until `end`, or only until `end_if_closed` if the client has closed by
+    /// then. Returns whether it has come.
+    pub(super) async fn wait_for(
+        &self,
+        event: impl Future<Output = ()>,
+        end: Instant,
+        end_if_closed: Instant,
+    ) -> bool {
+        let timeout = async {
+            self.dialer.sleep_until(end.min(end_if_closed)).await;
+            if self.is_connected() {
+                self.dialer.sleep_until(end).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = event => true,
+            () = timeout => false,
+        }
     }
 
     pub(super) fn client_key(&self) -> Option<ClientKey> {

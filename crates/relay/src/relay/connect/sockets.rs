@@ -8,9 +8,11 @@ use crate::goodbye::Partings;
 use crate::relay::connection::Connection;
 use crate::relay::context::ListenerContext;
 use crate::relay::forward::framing::Framing;
+use crate::relay::forward::packets::PacketLimiter;
 use crate::relay::forward::stream::Stream;
 use crate::relay::kernel;
 use crate::relay::socket::Socket;
+use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::ports::used_up::AddressPair;
 use tidegate_tls::{OutboundTls, TlsFacts};
 use tidegate_wire::buffers::with_scratch;
-use tidegate_wire::mqtt::{DISCONNECT, Decoded, FirstReply, decode_first_reply};
+use tidegate_wire::mqtt::{DISCONNECT, Decoded, EarlyPacket, FirstReply, decode_first_reply};
 use tidegate_wire::proxy_protocol::{Header, TlsInfo, Tlvs, encode_v1, encode_v2};
 use tidegate_wire::websocket::{
     DEFAULT_PATH, Upgrade, UpgradeRequest, UpgradeResponseError, read_response,
@@ -113,6 +115,8 @@ pub(crate) struct SocketDialer<'a> {
     pub(crate) connect_info: Option<&'a ConnectInfo>,
     /// What a `tcp` client has sent so far.
     pub(crate) early: &'a [u8],
+    /// What has come behind the CONNECT, and no broker has got.
+    pub(crate) leftover: &'a Mutex<Vec<u8>>,
     pub(crate) peer: SocketAddr,
     pub(crate) local: Option<SocketAddr>,
     pub(crate) proxy_tlvs: &'a [u8],
@@ -182,6 +186,17 @@ impl Dialer for SocketDialer<'_> {
             if let Some(answer) = self.decode_answer(&mut link.received, connect_info)? {
                 return Ok(answer);
             }
+        }
+    }
+
+    fn send_requests(&self, link: &mut SocketLink) {
+        let leftover = std::mem::take(&mut *self.leftover.lock());
+        let allowed = PacketLimiter::allowed(&leftover, &self.context.settings, self.connection);
+        // As in `cancel_will`, they must not get in between the bytes of the CONNECT.
+        if link.stream.unsent() == 0 {
+            let packets = EarlyPacket::whole(allowed);
+            let _gone =
+                with_scratch(|scratch| link.stream.poll_send_copy(packets, &mut scratch.sealed));
         }
     }
 

@@ -6,8 +6,10 @@
 
 use super::stream::Stream;
 use crate::reactor::waker::Timer;
+use crate::relay::connection::Connection;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::position::LimiterPosition;
+use crate::relay::settings::Settings;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use tidegate_wire::mqtt::Version;
@@ -31,8 +33,23 @@ pub(crate) struct PacketLimiter {
 impl PacketLimiter {
     /// Starts after the CONNECT; `None` if there are no limits.
     pub(crate) fn of(guard: &ConnectionGuard) -> Option<Box<Self>> {
-        let limits = guard.context.settings.mqtt.limits.as_ref()?;
-        let level = guard.connection.details().level?;
+        Self::new(&guard.context.settings, &guard.connection)
+    }
+
+    /// What the limits allow of all that a client has sent behind its CONNECT before it has gone.
+    pub(crate) fn allowed<'b>(
+        bytes: &'b [u8],
+        settings: &Settings,
+        connection: &Connection,
+    ) -> &'b [u8] {
+        let Some(mut limiter) = Self::new(settings, connection) else { return bytes };
+        let now = Instant::now().into_std();
+        &bytes[..limiter.inspector.evaluate(&limiter.limits, bytes, now).pass]
+    }
+
+    fn new(settings: &Settings, connection: &Connection) -> Option<Box<Self>> {
+        let limits = settings.mqtt.limits.as_ref()?;
+        let level = connection.details().level?;
         let version = match level & 0x7f {
             3 => Version::V31,
             4 => Version::V311,
