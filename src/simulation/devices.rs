@@ -25,6 +25,16 @@ pub(super) enum Feed {
     AtMostOnce,
 }
 
+/// When a device sends its first message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Publishing {
+    AfterConnack,
+    /// Right behind its CONNECT, and it then waits for the CONNACK.
+    Ahead,
+    /// Right behind its CONNECT, and it closes at once: a sensor.
+    AheadAndCloses,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DeviceWill {
     /// The topic of the will, which is retained.
@@ -33,7 +43,6 @@ pub(super) struct DeviceWill {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "independent traits")]
 pub(super) struct Device {
     /// Unique within its tenant.
     pub(super) id: u32,
@@ -53,8 +62,11 @@ pub(super) struct Device {
     pub(super) patience: Option<Ms>,
     /// How it ends an attempt that it gives up. Paho's `disconnect()` sends a DISCONNECT first.
     pub(super) gives_up: LinkEnd,
-    /// The device publishes behind its CONNECT, and closes without waiting for the CONNACK.
-    pub(super) is_sensor: bool,
+    pub(super) publishing: Publishing,
+    /// After an attempt that has failed, the device waits this long instead of the setup's time.
+    pub(super) back_off: Option<Ms>,
+    /// The only instance to which it comes back. `None`: any.
+    pub(super) instance: Option<usize>,
     /// From then on, every broker refuses its password.
     pub(super) expires_at: Ms,
     /// The device's password, unless that changes with each CONNECT.
@@ -76,7 +88,9 @@ impl Device {
             absence: Some((1000, 5000)),
             patience: None,
             gives_up: LinkEnd::Cut,
-            is_sensor: false,
+            publishing: Publishing::AfterConnack,
+            back_off: None,
+            instance: None,
             expires_at: Ms::MAX,
             token: 0,
         }

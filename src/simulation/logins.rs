@@ -237,9 +237,9 @@ async fn check(
         () = sleep_ms(conduct.refuses_after.unwrap_or_default()), if conduct.refuses_after.is_some() => false,
     };
     drop(checked);
-    if brokers.lock().devices[link.device].expires_at <= now_ms()
-        || conduct.denies_device == Some(link.device)
-    {
+    let is_wrong = brokers.lock().devices[link.device].expires_at <= now_ms()
+        || conduct.denies_device == Some(link.device);
+    if is_wrong && !brokers.lock().checks_no_password(link.broker) {
         sleep_ms(latency).await;
         return Answer::Refused(Refusal::Connack(BAD_PASSWORD));
     }

@@ -2,7 +2,7 @@
 //! and executes orders to close a client. It forwards no bytes.
 
 use super::brokers::{BrokerSide, Link, LinkEnd, broker_at};
-use super::devices::Feed;
+use super::devices::{Feed, Publishing};
 use super::incidents::BAD_PASSWORD;
 use super::logins::{Answer, Login, NOT_AUTHORIZED, Refusal};
 use super::outages::timeline::{Port, PortState};
@@ -115,11 +115,12 @@ impl Worker {
             link: Link { began_at, ..Link::new(client.device, 0, self.process, connection.key()) },
         };
         let client_end = async {
-            if device.is_sensor {
+            if device.publishing == Publishing::AheadAndCloses {
                 return ClientEnd::Closed(SentAhead::Publish);
             }
             client.give_up().await;
             ClientEnd::Closed(match device.gives_up {
+                _ if device.publishing == Publishing::Ahead => SentAhead::Publish,
                 LinkEnd::InOrder => SentAhead::Disconnect,
                 _ => SentAhead::Nothing,
             })
@@ -132,7 +133,8 @@ impl Worker {
         };
 
         connection.conclude(Some(slot.endpoint()), device.feed != Some(Feed::BrokerMadeShare));
-        if client.connected(broker.number) {
+        broker.change(|link| link.joined_at = Some(now_ms()));
+        if client.connected(broker.number) && device.publishing != Publishing::AheadAndCloses {
             self.keep(Relayed { broker, slot, connection, client });
         } else {
             broker.end(device.gives_up);

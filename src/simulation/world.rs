@@ -208,14 +208,20 @@ impl ClientSide {
         };
         sleep_ms(patience).await;
         self.stage = ClientStage::GivenUp;
-        self.come_back(self.world.setup.back_off.clone());
+        self.try_again();
+    }
+
+    fn try_again(&self) {
+        let own = self.world.brokers.lock().devices[self.device].back_off;
+        self.come_back(own.map_or_else(|| self.world.setup.back_off.clone(), |ms| ms..ms + 1));
     }
 
     fn come_back(&self, after: impl RangeBounds<Ms>) {
         let (world, device, after) = (Arc::clone(&self.world), self.device, fastrand::u32(after));
         self.world.outside.spawn(async move {
             sleep_ms(after).await;
-            world.connect(device, None);
+            let instance = world.brokers.lock().devices[device].instance;
+            world.connect(device, instance);
         });
     }
 }
@@ -225,7 +231,7 @@ impl Drop for ClientSide {
         match self.stage {
             ClientStage::Waiting => {
                 self.world.brokers.lock().devices[self.device].on_refusal();
-                self.come_back(self.world.setup.back_off.clone());
+                self.try_again();
             }
             ClientStage::Connected(link) => {
                 let mut brokers = self.world.brokers.lock();

@@ -2,7 +2,7 @@
 
 use super::scenario::{BEFORE, Fleet, Scenario};
 use super::spread::{Handicap, Handicaps, Spread};
-use crate::simulation::brokers::{LinkEnd, broker_at};
+use crate::simulation::brokers::broker_at;
 use crate::simulation::devices::Device;
 use crate::simulation::logins::{Conduct, LoginCounts};
 use crate::simulation::threads::{Ms, now_ms, sleep_ms};
@@ -147,11 +147,9 @@ impl Play {
     }
 
     fn count_ends(&mut self) {
-        let links = &self.world.brokers.lock().links;
-        for link in links {
-            let is_taken_over = matches!(link.end, Some((_, LinkEnd::TakenOver)));
-            let is_newer = link.next.is_some_and(|next| links[next].began_at < link.began_at);
-            self.outcome.thrown_out += usize::from(is_taken_over && is_newer);
+        let brokers = self.world.brokers.lock();
+        for link in &brokers.links {
+            self.outcome.thrown_out += usize::from(brokers.thrown_out_by(link).is_some());
             self.outcome.wills += usize::from(link.will_at.is_some());
         }
     }

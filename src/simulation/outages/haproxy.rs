@@ -93,6 +93,14 @@ impl Fate {
     }
 }
 
+/// A client's CONNECT at a broker, with all that the client has sent behind it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Delivery {
+    pub(super) broker: usize,
+    pub(super) reached_at: Ms,
+    pub(super) accepted_at: Ms,
+}
+
 pub(super) struct Haproxy<'a> {
     timeline: &'a Timeline,
     /// By broker, and then by the phase of its checks.
@@ -112,10 +120,16 @@ impl<'a> Haproxy<'a> {
     /// The fate of a client that connects `at` this time. It makes no difference whether the client
     /// waits for its CONNACK.
     pub(super) fn fate(&self, at: Ms) -> Fate {
+        let fate = |way: &Option<_>| if way.is_some() { Fate::Served } else { Fate::Lost };
+        Fate::any_of(self.ways(at).iter().map(fate))
+    }
+
+    /// All that may become of a client that connects `at` this time. `None`: it is refused.
+    pub(super) fn ways(&self, at: Ms) -> Vec<Option<Delivery>> {
         self.attempt(at, None, RETRIES)
     }
 
-    pub(super) fn is_surely_up(&self, broker: usize, at: Ms) -> bool {
+    fn is_surely_up(&self, broker: usize, at: Ms) -> bool {
         !self.is_down_by_phase(broker, at).any(|is_down| is_down)
     }
 
@@ -124,30 +138,34 @@ impl<'a> Haproxy<'a> {
     }
 
     /// `failed`: the broker of the last attempt, which is only taken if no other one is up.
-    fn attempt(&self, at: Ms, failed: Option<usize>, retries: u32) -> Fate {
+    fn attempt(&self, at: Ms, failed: Option<usize>, retries: u32) -> Vec<Option<Delivery>> {
         let brokers = 0..self.down_spans.len();
         let surely_up: Vec<_> = brokers.clone().filter(|one| self.is_surely_up(*one, at)).collect();
         let has_other = surely_up.iter().any(|one| Some(*one) != failed);
         let choices = brokers
             .filter(|one| !self.is_down_by_phase(*one, at).all(|is_down| is_down))
             .filter(|one| !has_other || Some(*one) != failed);
-        let fates = choices.map(|broker| self.connect(broker, at, retries));
-        Fate::any_of(fates.chain(surely_up.is_empty().then_some(Fate::Lost)))
+        let ways = choices.flat_map(|broker| self.connect(broker, at, retries));
+        ways.chain(surely_up.is_empty().then_some(None)).collect()
     }
 
-    fn connect(&self, broker: usize, at: Ms, retries: u32) -> Fate {
+    fn connect(&self, broker: usize, at: Ms, retries: u32) -> Vec<Option<Delivery>> {
         let (end, state) = self.timeline.connect(broker, Port::Mqtt, at..at + CONNECT_TIMEOUT);
+        let served =
+            |after| vec![Some(Delivery { broker, reached_at: end, accepted_at: end + after })];
         let pauses: &[Ms] = match state {
-            PortState::Open | PortState::Slow(_) => return Fate::Served,
-            PortState::Wrong => return Fate::Lost,
-            _ if retries == 0 => return Fate::Lost,
+            PortState::Open => return served(0),
+            PortState::Slow(delay) => return served(delay),
+            PortState::Wrong => return vec![None],
+            _ if retries == 0 => return vec![None],
             PortState::Silent => &[0],
             PortState::Refused if self.down_spans.len() == 1 => &[TURN_AROUND],
             // Whether it pauses before another broker depends on its version.
             PortState::Refused => &[0, TURN_AROUND],
         };
-        Fate::any_of(
-            pauses.iter().map(|pause| self.attempt(end + pause, Some(broker), retries - 1)),
-        )
+        pauses
+            .iter()
+            .flat_map(|pause| self.attempt(end + pause, Some(broker), retries - 1))
+            .collect()
     }
 }

@@ -1,12 +1,13 @@
-//! Test: when the brokers' ports fail for a while, the tier serves each client that HAProxy is sure
-//! to serve with the same health check.
+//! Test: when the brokers' ports fail for a while, no client fares worse than it is sure to behind
+//! HAProxy with the same health check.
 //!
-//! Reading order: `timeline` (the faults), `haproxy` (the reference), `probe` (what the tier's
-//! health checks find), `scenario`, `differences` (the known exceptions), and `predictions` (how
-//! the reference is checked).
+//! Reading order: `timeline` (the faults), `fleet` (the clients), `haproxy` (the reference), `probe`
+//! (what the tier's health checks find), `scenario`, `judge`, and `predictions` (how the reference
+//! is checked).
 
-mod differences;
+mod fleet;
 mod haproxy;
+mod judge;
 mod predictions;
 pub(super) mod probe;
 mod scenario;
@@ -14,9 +15,11 @@ pub(super) mod timeline;
 
 use super::devices::Device;
 use super::seeds::Seeds;
-use super::threads::{Ms, sleep_ms};
+use super::threads::{Ms, now_ms, sleep_ms};
 use super::world::Setup;
+use fleet::ClientKind;
 use haproxy::Check;
+use judge::Harm;
 use scenario::Scenario;
 use std::collections::{BTreeMap, BTreeSet};
 use timeline::PortState::{Open, Refused, Silent, Slow};
@@ -25,76 +28,178 @@ use timeline::{CALM, Fault, PortState, Timeline};
 const SEEDS: u64 = 300;
 
 #[test]
-fn no_outage_costs_a_client_that_haproxy_serves() {
+fn no_outage_harms_a_client_that_haproxy_spares() {
     let seeds = Seeds::of("no_outage", SEEDS);
-    let mut owed = 0;
-    let mut kinds = BTreeMap::<_, (BTreeSet<u64>, usize)>::new();
+    let (mut owed, mut excused) = (0, 0);
+    let mut harms = BTreeMap::<Harm, (BTreeSet<u64>, usize)>::new();
     for (seed, outcome) in seeds.play(|seed| Scenario::generate(seed).play()) {
-        owed += outcome.owed;
-        for (_, kind) in &outcome.missed {
-            let (seeds, clients) = kinds.entry(*kind).or_default();
+        (owed, excused) = (owed + outcome.owed, excused + outcome.excused);
+        for (harm, times) in &outcome.harms {
+            let (seeds, count) = harms.entry(*harm).or_default();
             seeds.insert(seed);
-            *clients += 1;
+            *count += times.len();
         }
-        let unexplained = outcome.missed.iter().filter(|(_, kind)| kind.is_none());
-        let times: Vec<_> = unexplained.map(|(client, _)| client.at).collect();
-        if !times.is_empty() {
-            println!("seed {seed}: the clients of {times:?} in {:?}", Scenario::generate(seed));
+        if !outcome.harms.is_empty() {
+            println!("seed {seed}: {:?} in {:?}", outcome.harms, Scenario::generate(seed));
         }
     }
-    println!("seeds {:?}: HAProxy is sure to serve {owed} clients", seeds.range());
+    println!("seeds {:?}: HAProxy is sure to serve {owed} connections", seeds.range());
+    println!("{excused} of them are missed that only a starting broker could have served");
     assert!(owed > 0);
-    for (kind, (seeds, clients)) in &kinds {
-        let kind = kind.map_or_else(|| "no known cause".to_owned(), |kind| format!("{kind:?}"));
-        println!("{kind}: {clients} are missed, in {} seeds", seeds.len());
+    for (harm, (seeds, count)) in &harms {
+        println!("{harm:?}: {count}, in {} seeds", seeds.len());
     }
-    seeds.assert_no_new_failure(&kinds.remove(&None).unwrap_or_default().0);
+    seeds.assert_no_new_failure(&harms.into_values().flat_map(|(seeds, _)| seeds).collect());
 }
 
-/// Plays faults of all three brokers that follow each other, each with its length, its API and its
-/// MQTT port. No kind of difference excuses a client here.
-fn assert_none_is_missed(check: Check, faults: &[(Ms, PortState, PortState)]) {
+/// Plays faults of all brokers that follow each other, each with its length, its API and its MQTT
+/// port. Not even a starting broker excuses a missed client here.
+fn assert_no_harm(
+    (instances, brokers): (usize, usize),
+    check: Check,
+    faults: &[(Ms, PortState, PortState)],
+) {
     for seed in 0..10 {
         let mut start = CALM + 200 * u32::try_from(seed).unwrap();
         let faults = faults.iter().map(|&(length, api, mqtt)| {
             start += length;
-            Fault { during: start - length..start, brokers: 0..3, api, mqtt }
+            Fault { during: start - length..start, brokers: 0..brokers, api, mqtt }
         });
-        let timeline = Timeline(faults.collect());
+        let (timeline, kinds) = (Timeline(faults.collect()), &ClientKind::ALL[1..]);
         let outcome =
-            Scenario { seed, instances: 2, brokers: 3, check, timeline, pace: 100 }.play();
-        let sensors = outcome.missed.iter().filter(|(client, _)| client.is_sensor).count();
-        let (missed, owed) = (outcome.missed.len(), outcome.owed);
-        assert!(owed > 100, "seed {seed}: {owed}");
-        assert_eq!(missed, 0, "seed {seed}: of {owed} clients; {sensors} were sensors");
+            Scenario { seed, instances, brokers, check, timeline, pace: 100, kinds }.play();
+        assert!(outcome.owed > 100, "seed {seed}: {outcome:?}");
+        assert!(outcome.harms.is_empty() && outcome.excused == 0, "seed {seed}: {outcome:?}");
     }
 }
 
 #[test]
+fn a_restart_of_the_only_broker_costs_no_login_and_no_message() {
+    for check in [Check::TCP, Check::HTTP] {
+        for length in [1500, 2500] {
+            assert_no_harm((1, 1), check, &[(length, Refused, Refused)]);
+        }
+    }
+}
+
+#[test]
+fn no_old_attempt_throws_a_device_out_after_a_network_fault_of_11_to_15_seconds() {
+    for length in [11_000, 13_000, 15_000] {
+        assert_no_harm((1, 3), Check::TCP, &[(length, Silent, Silent)]);
+    }
+}
+
+#[test]
+fn the_clients_of_stopped_nodes_do_not_reach_one_that_accepts_every_password() {
+    let pool_settings = "health.probe = 'http'".to_owned();
+    let setup = Setup { pool_settings, back_off: 60_000..60_001, ..Setup::new(1, 1, 3) };
+    let got_in = setup.run(async |world| {
+        let stop = |brokers, mqtt| Fault { during: now_ms()..Ms::MAX, brokers, api: Refused, mqtt };
+        world.brokers.lock().timeline = Some(Timeline(vec![stop(0..2, Refused), stop(2..3, Open)]));
+        for id in 0..24 {
+            world.arrive(Device { expires_at: 0, ..Device::plain(id) }, None);
+        }
+        sleep_ms(400).await;
+        world.served.lock().len()
+    });
+    assert_eq!(got_in, 24 / 3, "its own share");
+}
+
+#[test]
+fn a_sensor_waits_for_a_slow_login_and_its_values_keep_their_order() {
+    Setup { back_off: 60_000..60_001, ..Setup::new(1, 1, 1) }.run(async |world| {
+        let during = now_ms()..now_ms() + 100;
+        let fault = Fault { during, brokers: 0..1, api: Open, mqtt: Slow(24_000) };
+        let restart = Fault { during: 30_000..32_500, mqtt: Refused, ..fault.clone() };
+        world.brokers.lock().timeline = Some(Timeline(vec![fault, restart]));
+        world.arrive(fleet::sensor(0), None);
+        sleep_ms(30_000 - now_ms()).await;
+        for _ in 0..10 {
+            world.call_back(0, 0);
+            sleep_ms(300).await;
+        }
+        sleep_ms(10_000).await;
+        let links = &world.brokers.lock().links;
+        assert_eq!(links.iter().filter(|link| link.joined_at.is_some()).count(), 11, "{links:?}");
+        assert!(links.is_sorted_by_key(|link| link.began_at), "{links:?}");
+    });
+}
+
+#[test]
+fn slow_logins_cost_no_message_of_sensors_that_share_a_client_id() {
+    Setup { back_off: 60_000..60_001, ..Setup::new(1, 1, 1) }.run(async |world| {
+        let fault = Fault { during: 0..Ms::MAX, brokers: 0..1, api: Open, mqtt: Slow(1500) };
+        world.brokers.lock().timeline = Some(Timeline(vec![fault]));
+        world.arrive(fleet::sensor(0), None);
+        for _ in 1..300 {
+            sleep_ms(70).await;
+            world.call_back(0, 0);
+        }
+        sleep_ms(15_000).await;
+        let links = &world.brokers.lock().links;
+        assert_eq!(links.iter().filter(|link| link.joined_at.is_some()).count(), 300);
+        assert!(links.is_sorted_by_key(|link| link.began_at));
+    });
+}
+
+#[test]
+fn clients_that_have_waited_for_a_broker_keep_to_admission() {
+    let pool_settings = "admission.connects_per_second = 200".to_owned();
+    Setup { pool_settings, back_off: 60_000..60_001, ..Setup::new(1, 1, 1) }.run(async |world| {
+        world.kill_brokers(0..1);
+        for id in 0..800 {
+            world.arrive(Device::plain(id), None);
+            sleep_ms(8).await;
+        }
+        world.revive_brokers();
+        sleep_ms(15_000).await;
+        let times: Vec<_> =
+            world.brokers.lock().links.iter().map(|link| link.accepted_at).collect();
+        assert_eq!(times.len(), 800);
+        assert!(times[799] - times[0] >= 2900, "{} ms", times[799] - times[0]);
+    });
+}
+
+#[test]
+fn a_client_is_refused_12_seconds_after_the_last_broker_went_down_and_then_within_a_second() {
+    Setup { back_off: 10..11, ..Setup::new(1, 1, 1) }.run(async |world| {
+        world.kill_brokers(0..1);
+        let pool = world.process(0).pool();
+        assert!(world.wait_until(10_000, || !pool.has_open_endpoint()).await);
+        world.arrive(Device::plain(0), None);
+        let attempts = || world.attempts.load(std::sync::atomic::Ordering::Relaxed);
+        sleep_ms(11_800).await;
+        assert_eq!(attempts(), 1);
+        sleep_ms(5500).await;
+        assert_eq!(attempts(), 7);
+    });
+}
+
+#[test]
 fn a_network_fault_of_5_seconds_costs_no_login() {
-    assert_none_is_missed(Check::HTTP, &[(5000, Silent, Silent)]);
+    assert_no_harm((2, 3), Check::HTTP, &[(5000, Silent, Silent)]);
 }
 
 #[test]
 fn a_network_fault_of_7_seconds_costs_no_login() {
-    assert_none_is_missed(Check::HTTP, &[(7000, Silent, Silent)]);
+    assert_no_harm((2, 3), Check::HTTP, &[(7000, Silent, Silent)]);
 }
 
 #[test]
 fn apis_that_close_for_a_moment_cost_no_login() {
     for length in [3000, 3900, 5000] {
-        assert_none_is_missed(Check::HTTP, &[(length, Refused, Open)]);
+        assert_no_harm((2, 3), Check::HTTP, &[(length, Refused, Open)]);
     }
 }
 
 #[test]
 fn apis_that_close_and_then_are_slow_cost_no_login() {
-    assert_none_is_missed(Check::HTTP, &[(2500, Refused, Open), (30_000, Slow(1400), Open)]);
+    assert_no_harm((2, 3), Check::HTTP, &[(2500, Refused, Open), (30_000, Slow(1400), Open)]);
 }
 
 #[test]
 fn sensors_lose_no_message_in_a_network_fault_of_3_seconds() {
-    assert_none_is_missed(Check::TCP, &[(3000, Silent, Silent)]);
+    assert_no_harm((2, 3), Check::TCP, &[(3000, Silent, Silent)]);
 }
 
 #[test]
@@ -105,7 +210,7 @@ fn sensors_wait_for_the_standby_cluster_like_other_clients() {
             let fault = Fault { during: 0..Ms::MAX, brokers: 0..2, api: state, mqtt: state };
             world.brokers.lock().timeline = Some(Timeline(vec![fault]));
             for id in 0..100 {
-                world.arrive(Device { is_sensor: true, absence: None, ..Device::plain(id) }, None);
+                world.arrive(fleet::sensor(id), None);
                 sleep_ms(100).await;
             }
             sleep_ms(20_000).await;

@@ -39,7 +39,7 @@ pub(in crate::simulation) struct Fault {
     pub(super) mqtt: PortState,
 }
 
-/// Faults in the order of time. They do not overlap.
+/// Faults in the order of time. Those of one broker do not overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(in crate::simulation) struct Timeline(pub(super) Vec<Fault>);
 
@@ -76,6 +76,15 @@ impl Timeline {
             Some(fault) if port == Port::Api => fault.api,
             Some(fault) => fault.mqtt,
         }
+    }
+
+    /// Whether only the MQTT port takes connections, as while a broker starts or stops.
+    pub(in crate::simulation) fn is_starting(&self, broker: usize, at: Ms) -> bool {
+        self.state(broker, Port::Api, at) == PortState::Refused && self.takes_clients(broker, at)
+    }
+
+    pub(super) fn takes_clients(&self, broker: usize, at: Ms) -> bool {
+        matches!(self.state(broker, Port::Mqtt, at), PortState::Open | PortState::Slow(_))
     }
 
     /// Returns when a connect that may last `during` this span ends, and what it meets then.
