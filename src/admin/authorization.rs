@@ -11,24 +11,44 @@ use hyper::{HeaderMap, Version};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use tidegate_runtime::secret::Secret;
 
-/// The permissions of a request, given the configured tokens, the one it contains, and its sender.
+/// The permissions of a request, given the configured tokens and the one it contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rights {
-    pub(super) reads: bool,
-    pub(super) writes: bool,
+    pub(super) reads: Grant,
+    pub(super) writes: Grant,
     /// The request contains a valid token.
     pub(super) is_authenticated: bool,
 }
 
+/// What the tokens decide about one permission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Grant {
+    Given,
+    Denied,
+    /// No token is configured for it, so only root and the instance's user have it.
+    OperatorOnly,
+}
+
+impl Grant {
+    pub(super) fn holds_for(self, user: impl FnOnce() -> PeerUser) -> bool {
+        match self {
+            Self::Given => true,
+            Self::Denied => false,
+            Self::OperatorOnly => user() == PeerUser::Operator,
+        }
+    }
+}
+
 /// Without a read token, root and the instance's user may read. Without a write token, a client
 /// that may read may also write.
-pub(super) fn rights(settings: &AdminSettings, headers: &HeaderMap, user: PeerUser) -> Rights {
-    let has_token =
-        |token: &Option<AdminToken>| token.as_ref().map(|token| has_token(&token.secret, headers));
-    let (read, write) = (has_token(&settings.token), has_token(&settings.write_token));
-    let writer = write == Some(true);
-    let reads = read.unwrap_or(user == PeerUser::Operator) || writer;
-    Rights { reads, writes: write.unwrap_or(reads), is_authenticated: writer || read == Some(true) }
+pub(super) fn rights(settings: &AdminSettings, headers: &HeaderMap) -> Rights {
+    let by_token = |token: &AdminToken| {
+        if has_token(&token.secret, headers) { Grant::Given } else { Grant::Denied }
+    };
+    let read = settings.token.as_ref().map_or(Grant::OperatorOnly, by_token);
+    let writes = settings.write_token.as_ref().map_or(read, by_token);
+    let reads = if writes == Grant::Given { Grant::Given } else { read };
+    Rights { reads, writes, is_authenticated: reads == Grant::Given }
 }
 
 fn has_token(token: &Secret, headers: &HeaderMap) -> bool {
@@ -164,9 +184,13 @@ mod tests {
         header.into_iter().collect()
     }
 
+    /// Whether this user may read, and write.
+    fn granted(rights: Rights, user: PeerUser) -> (bool, bool) {
+        (rights.reads.holds_for(|| user), rights.writes.holds_for(|| user))
+    }
+
     fn check(token: Option<&str>, header: Option<&str>, expected: bool) {
-        let rights = rights(&settings(token, None), &carrying(header), PeerUser::Operator);
-        let found = (rights.reads, rights.writes);
+        let found = granted(rights(&settings(token, None), &carrying(header)), PeerUser::Operator);
         assert_eq!(found, (expected, expected), "{header:?}");
     }
 
@@ -181,9 +205,9 @@ mod tests {
             (&alone, None, (true, false, false)),
             (&alone, Some("Bearer write"), (true, true, true)),
         ] {
-            let Rights { reads, writes, is_authenticated } =
-                rights(settings, &carrying(token), PeerUser::Operator);
-            assert_eq!((reads, writes, is_authenticated), expected, "{token:?}");
+            let rights = rights(settings, &carrying(token));
+            let (reads, writes) = granted(rights, PeerUser::Operator);
+            assert_eq!((reads, writes, rights.is_authenticated), expected, "{token:?}");
         }
     }
 
@@ -197,8 +221,8 @@ mod tests {
                 (settings(None, Some("write")), Some("Bearer write"), (true, true)),
                 (settings(Some("read"), Some("write")), Some("Bearer read"), (true, false)),
             ] {
-                let Rights { reads, writes, .. } = rights(&settings, &carrying(token), user);
-                assert_eq!((reads, writes), expected, "{user:?} {token:?}");
+                let found = granted(rights(&settings, &carrying(token)), user);
+                assert_eq!(found, expected, "{user:?} {token:?}");
             }
         }
     }

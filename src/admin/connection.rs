@@ -3,7 +3,7 @@
 use super::connection_table::ConnectionSlot;
 use super::deadline::{ConnectionDeadline, DeadlineStream};
 use super::handlers;
-use super::peer_user::PeerUser;
+use super::peer_user::AdminPeer;
 use super::reply::ApiReply;
 use super::transport;
 use super::walker::AdminApi;
@@ -18,7 +18,6 @@ use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -32,8 +31,7 @@ use tokio_util::task::TaskTracker;
 pub(super) struct AdminConnection {
     pub(super) shared: Arc<AdminShared>,
     pub(super) cancel: CancellationToken,
-    pub(super) peer: SocketAddr,
-    pub(super) user: PeerUser,
+    pub(super) peer: AdminPeer,
     pub(super) slot: Arc<ConnectionSlot>,
 }
 
@@ -42,7 +40,7 @@ impl AdminConnection {
     pub(super) async fn serve(self, stream: TcpStream) {
         let eviction = self.slot.eviction();
         if eviction.run_until_cancelled(self.serve_requests(stream)).await.is_none() {
-            tracing::debug!(peer = %self.peer, "admin connection closed to make room for another one");
+            tracing::debug!(peer = %self.peer.addr, "admin connection closed to make room for another one");
         }
     }
 
@@ -114,7 +112,8 @@ impl AdminConnection {
             return handlers::needs_tls();
         }
         let (parts, body) = request.into_parts();
-        let admitted = match handlers::admit(&*api.backend, &settings, &parts, self.user) {
+        let admitted = match handlers::admit(&*api.backend, &settings, &parts, || self.peer.user())
+        {
             Ok(admitted) => admitted,
             Err(refusal) => return *refusal,
         };
@@ -136,7 +135,7 @@ impl AdminConnection {
         if admitted.is_order {
             return self.execute_order(parts, settings).await;
         }
-        handlers::respond(api, admitted, &parts, self.peer).await
+        handlers::respond(api, admitted, &parts, self.peer.addr).await
     }
 
     /// Executes an order in a task of its own. An order has several steps, with waits between them,
@@ -144,12 +143,12 @@ impl AdminConnection {
     async fn execute_order(&self, parts: Parts, settings: Arc<AdminSettings>) -> ApiReply {
         let place = Arc::clone(&self.shared.orders).acquire_owned().await;
         let api = self.shared.api.clone();
-        let Self { peer, user, .. } = *self;
+        let peer = self.peer.clone();
         let order = self.shared.tasks.spawn(async move {
             let _place = place;
             // The route borrows from the request, so the task parses it again.
-            match handlers::admit(&*api.backend, &settings, &parts, user) {
-                Ok(admitted) => handlers::respond(&api, admitted, &parts, peer).await,
+            match handlers::admit(&*api.backend, &settings, &parts, || peer.user()) {
+                Ok(admitted) => handlers::respond(&api, admitted, &parts, peer.addr).await,
                 Err(refusal) => *refusal,
             }
         });

@@ -1,6 +1,6 @@
 //! From a request's head to its response. Does no socket I/O.
 
-use super::authorization::{self, ForeignHeader};
+use super::authorization::{self, ForeignHeader, Grant};
 use super::backend::{AdminBackend, WalkingBackend};
 use super::body::{EventStream, ReplyBody};
 use super::closing::closing_of_tier;
@@ -42,22 +42,23 @@ pub(super) struct AdmittedRequest<'p> {
     pub(super) is_order: bool,
 }
 
-/// Authorizes a request by its head. The error is the complete response.
+/// Authorizes a request by its head. The error is the complete response. `user` is called only
+/// where no token decides, because it asks the kernel.
 pub(super) fn admit<'p>(
     backend: &dyn AdminBackend,
     settings: &AdminSettings,
     request: &'p Parts,
-    user: PeerUser,
+    user: impl Fn() -> PeerUser,
 ) -> Result<AdmittedRequest<'p>, Box<ApiReply>> {
     let found = Route::parse(&request.method, request.uri.path());
     let access = found.as_ref().map(|(access, _)| *access);
     let is_open = access == Some(RouteAccess::Open);
     let writes = access.is_some_and(RouteAccess::writes);
-    let rights = authorization::rights(settings, &request.headers, user);
+    let rights = authorization::rights(settings, &request.headers);
     // Metrics name no client, and Prometheus runs as another user.
     let are_open_metrics = settings.token.is_none() && matches!(found, Some((_, Route::Metrics)));
     // This check comes first: without the token, a client does not even learn which paths exist.
-    if !is_open && !rights.reads && !are_open_metrics {
+    if !is_open && !are_open_metrics && !rights.reads.holds_for(&user) {
         return Err(refuse_reader(settings, user).into());
     }
     if !is_open
@@ -70,7 +71,7 @@ pub(super) fn admit<'p>(
     // `?check` changes nothing, and reports only what a reader may see.
     let is_check_only =
         request.uri.query() == Some("check") && matches!(found, Some((_, Route::Reload(_))));
-    if writes && !rights.writes && !is_check_only {
+    if writes && !is_check_only && !rights.writes.holds_for(&user) {
         let error = "this needs the token that may write";
         return Err(failure(StatusCode::FORBIDDEN, error, &["admin.write_token_file"]).into());
     }
@@ -94,19 +95,19 @@ pub(super) fn admit<'p>(
         set(&mut reply, header::ALLOW, allow);
         return Err(reply.into());
     }
-    let may_write = rights.writes && rights.is_authenticated;
+    let may_write = rights.writes == Grant::Given;
     let is_order = writes && !is_check_only;
     Ok(AdmittedRequest { route, is_authenticated: rights.is_authenticated, may_write, is_order })
 }
 
 /// The response to a request that may not even read.
-fn refuse_reader(settings: &AdminSettings, user: PeerUser) -> ApiReply {
+fn refuse_reader(settings: &AdminSettings, user: impl Fn() -> PeerUser) -> ApiReply {
     if settings.token.is_some() || settings.write_token.is_some() {
         let mut reply = failure(StatusCode::UNAUTHORIZED, "a bearer token is needed", &[]);
         set(&mut reply, header::WWW_AUTHENTICATE, "Bearer");
         return reply;
     }
-    let remedy = match user {
+    let remedy = match user() {
         PeerUser::Unknown => {
             "it cannot find the user of this connection; let it use netlink (AF_NETLINK in RestrictAddressFamilies of its systemd unit)"
         }

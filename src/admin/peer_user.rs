@@ -15,6 +15,7 @@ use netlink_packet_sock_diag::inet::{
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 use tokio::net::TcpStream;
 
 /// `INET_DIAG_NOCOOKIE`: the socket is identified by its addresses alone.
@@ -37,33 +38,51 @@ pub(super) enum PeerUser {
     Unknown,
 }
 
-impl PeerUser {
-    pub(super) fn of(stream: &TcpStream) -> Self {
-        match user_id(stream) {
-            Ok(0) => Self::Operator,
-            Ok(OVERFLOW_UID) if !has_all_users() => Self::Unknown,
-            Ok(id) if id == rustix::process::geteuid().as_raw() => Self::Operator,
-            Ok(_) => Self::Other,
-            Err(error) => {
-                tracing::debug!(%error, "cannot find the user of an admin connection");
-                Self::Unknown
-            }
-        }
-    }
+/// The other end of a connection. Its user is looked up once, when a request first depends on it.
+#[derive(Clone, Debug)]
+pub(super) struct AdminPeer {
+    pub(super) addr: SocketAddr,
+    /// The address and the inode of the accepted socket. `None`: the kernel has not named them.
+    accepted: Option<(SocketAddr, u64)>,
+    user: OnceLock<PeerUser>,
 }
 
-fn user_id(stream: &TcpStream) -> io::Result<u32> {
-    let socket = look_up(stream.peer_addr()?, stream.local_addr()?)?;
-    // A socket that its process has closed has no inode, and is reported as root's. Without a
-    // connection, the kernel reports whichever socket listens on the peer's port. A peer that has
-    // only ended its sending, as `nc -N` does, still has its socket.
-    let is_connected = matches!(socket.state, TCP_ESTABLISHED | TCP_FIN_WAIT1 | TCP_FIN_WAIT2);
-    if !is_connected || socket.inode == 0 {
-        return Err(io::ErrorKind::NotConnected.into());
+impl AdminPeer {
+    pub(super) fn new(stream: &TcpStream, addr: SocketAddr) -> Self {
+        let inode = rustix::fs::fstat(stream).ok().map(|status| status.st_ino);
+        Self { addr, accepted: stream.local_addr().ok().zip(inode), user: OnceLock::new() }
     }
-    // Fails after a reset, when the peer's port may have gone to a connection of another user.
-    stream.peer_addr()?;
-    Ok(socket.uid)
+
+    pub(super) fn user(&self) -> PeerUser {
+        *self.user.get_or_init(|| match self.user_id() {
+            Ok(0) => PeerUser::Operator,
+            Ok(OVERFLOW_UID) if !has_all_users() => PeerUser::Unknown,
+            Ok(id) if id == rustix::process::geteuid().as_raw() => PeerUser::Operator,
+            Ok(_) => PeerUser::Other,
+            Err(error) => {
+                tracing::debug!(%error, "cannot find the user of an admin connection");
+                PeerUser::Unknown
+            }
+        })
+    }
+
+    fn user_id(&self) -> io::Result<u32> {
+        let (local, inode) = self.accepted.ok_or(io::ErrorKind::NotConnected)?;
+        let socket = look_up(self.addr, local)?;
+        // A socket that its process has closed has no inode, and is reported as root's. Without a
+        // connection, the kernel reports whichever socket listens on the peer's port. A peer that
+        // has only ended its sending, as `nc -N` does, still has its socket.
+        let is_connected = matches!(socket.state, TCP_ESTABLISHED | TCP_FIN_WAIT1 | TCP_FIN_WAIT2);
+        if !is_connected || socket.inode == 0 {
+            return Err(io::ErrorKind::NotConnected.into());
+        }
+        // After a reset, the same addresses may belong to a connection of another user. The
+        // accepted socket is then no longer found under them.
+        if u64::from(look_up(local, self.addr)?.inode) != inode {
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
+        Ok(socket.uid)
+    }
 }
 
 /// The TCP socket of this host with the address `from` that is connected to `to`.
@@ -120,25 +139,54 @@ fn has_all_users() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use socket2::{Domain, Socket, Type};
     use std::net::Shutdown;
+    use std::time::Duration;
     use tokio::net::TcpListener;
 
-    /// The client's end of a connection, and the server's.
-    async fn connection() -> (std::net::TcpStream, TcpStream) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        (client, listener.accept().await.unwrap().0)
+    /// The client's end of a connection from this address, and the server's.
+    async fn connection(
+        listener: &TcpListener,
+        from: SocketAddr,
+    ) -> (Socket, TcpStream, AdminPeer) {
+        let client = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        client.set_reuse_address(true).unwrap();
+        client.bind(&from.into()).unwrap();
+        client.connect(&listener.local_addr().unwrap().into()).unwrap();
+        let (server, addr) = listener.accept().await.unwrap();
+        let peer = AdminPeer::new(&server, addr);
+        (client, server, peer)
+    }
+
+    fn any_port() -> SocketAddr {
+        ([127, 0, 0, 1], 0).into()
+    }
+
+    /// A child that another test is starting may hold a copy of a closed socket for a moment.
+    fn becomes_unknown(peer: &AdminPeer) -> bool {
+        (0..1_000_000).any(|_| peer.clone().user() == PeerUser::Unknown)
     }
 
     #[tokio::test]
     async fn the_own_user_is_recognised_until_it_has_closed_its_socket() {
-        let (client, server) = connection().await;
-        assert_eq!(PeerUser::of(&server), PeerUser::Operator);
+        let listener = TcpListener::bind(any_port()).await.unwrap();
+        let (client, _server, peer) = connection(&listener, any_port()).await;
+        assert_eq!(peer.clone().user(), PeerUser::Operator);
         client.shutdown(Shutdown::Write).unwrap();
-        assert_eq!(PeerUser::of(&server), PeerUser::Operator);
+        assert_eq!(peer.clone().user(), PeerUser::Operator);
         drop(client);
-        // A child that another test is starting may hold a copy of the socket for a moment.
-        let mut users = std::iter::repeat_with(|| PeerUser::of(&server)).take(1_000_000);
-        assert!(users.any(|user| user == PeerUser::Unknown));
+        assert!(becomes_unknown(&peer));
+    }
+
+    #[tokio::test]
+    async fn a_reset_connection_does_not_get_the_user_of_the_next_one_with_its_addresses() {
+        let listener = TcpListener::bind(any_port()).await.unwrap();
+        let (client, _server, reset) = connection(&listener, any_port()).await;
+        client.set_linger(Some(Duration::ZERO)).unwrap();
+        drop(client);
+        assert!(becomes_unknown(&reset));
+        let (_client, _server, next) = connection(&listener, reset.addr).await;
+        assert_eq!(next.user(), PeerUser::Operator);
+        assert_eq!(reset.user(), PeerUser::Unknown);
     }
 }

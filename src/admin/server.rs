@@ -9,7 +9,7 @@
 
 use super::connection::{AdminConnection, AdminLimits, AdminShared};
 use super::connection_table::ConnectionTable;
-use super::peer_user::PeerUser;
+use super::peer_user::AdminPeer;
 use super::walker::AdminApi;
 use crate::config::AdminSettings;
 use arc_swap::ArcSwap;
@@ -213,8 +213,7 @@ impl Server {
             let connection = AdminConnection {
                 shared: Arc::clone(&self.shared),
                 cancel: self.cancel.clone(),
-                peer,
-                user: PeerUser::of(&stream),
+                peer: AdminPeer::new(&stream, peer),
                 slot: Arc::new(slot),
             };
             self.tasks.spawn(connection.serve(stream));

@@ -365,7 +365,7 @@ fn without_a_token_other_users_get_only_the_page_the_health_checks_and_the_metri
             let request = hyper::Request::builder().method(method).uri(path);
             let (parts, ()) = request.header("host", "localhost").body(()).unwrap().into_parts();
             let admitted =
-                handlers::admit(&*server.backend, &AdminSettings::default(), &parts, user);
+                handlers::admit(&*server.backend, &AdminSettings::default(), &parts, || user);
             admitted.err().map(|reply| reply.status().as_u16())
         };
         for path in ["/", "/healthz", "/readyz", "/metrics"] {
@@ -379,5 +379,34 @@ fn without_a_token_other_users_get_only_the_page_the_health_checks_and_the_metri
         ] {
             assert_eq!(refusal(method, path), Some(403), "{path}");
         }
+    }
+}
+
+#[test]
+fn the_user_is_looked_up_only_where_no_token_decides() {
+    let server = start_server(None, |_| {});
+    let secret = Secret::new("right".to_owned());
+    let token = Some(AdminToken { file: "token".into(), secret });
+    let none = AdminSettings::default();
+    let read = AdminSettings { token: token.clone(), ..AdminSettings::default() };
+    let write = AdminSettings { write_token: token, ..AdminSettings::default() };
+    for (settings, path, bearer, expected) in [
+        (&none, "/readyz", "", false),
+        (&none, "/metrics", "", false),
+        (&none, "/api/v1/status", "", true),
+        (&read, "/api/v1/status", "right", false),
+        (&read, "/api/v1/status", "wrong", false),
+        (&write, "/api/v1/status", "right", false),
+        (&write, "/api/v1/status", "", true),
+    ] {
+        let request = hyper::Request::get(path).header("authorization", format!("Bearer {bearer}"));
+        let (parts, ()) = request.header("host", "localhost").body(()).unwrap().into_parts();
+        let is_looked_up = std::cell::Cell::new(false);
+        let admitted = handlers::admit(&*server.backend, settings, &parts, || {
+            is_looked_up.set(true);
+            peer_user::PeerUser::Operator
+        });
+        assert_eq!(admitted.is_ok(), bearer != "wrong", "{path} {bearer}");
+        assert_eq!(is_looked_up.get(), expected, "{path} {bearer}");
     }
 }

@@ -590,13 +590,12 @@ pub(crate) async fn execute(
     let request = hyper::Request::builder().method(method).uri(target);
     let request = request.header("host", "localhost").header("content-type", "application/json");
     let (parts, ()) = request.body(()).unwrap().into_parts();
-    let reply =
-        match handlers::admit(&*api.backend, settings, &parts, peer_user::PeerUser::Operator) {
-            Ok(admitted) => {
-                handlers::respond(api, admitted, &parts, ([127, 0, 0, 1], 1).into()).await
-            }
-            Err(refusal) => *refusal,
-        };
+    let reply = match handlers::admit(&*api.backend, settings, &parts, || {
+        peer_user::PeerUser::Operator
+    }) {
+        Ok(admitted) => handlers::respond(api, admitted, &parts, ([127, 0, 0, 1], 1).into()).await,
+        Err(refusal) => *refusal,
+    };
     let status = reply.status();
     let body = reply.into_body().collect().await.unwrap().to_bytes();
     (status, serde_json::from_slice(&body).unwrap())
