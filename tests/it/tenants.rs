@@ -73,6 +73,49 @@ fn a_pool_that_is_reached_with_and_without_a_ca_is_an_error() {
     }
 }
 
+#[test]
+fn a_tenant_reaches_the_pool_of_another_only_by_a_pattern_of_its_own() {
+    let files = Files::new();
+    let identity = files.ours.listener(&["*.c.example"]);
+    files.folder.write("second", &(identity.cert_pem + &identity.key_pem));
+    files.folder.write("of-c", &Authority::root(authority_params("c")).cert_pem);
+    files.folder.write("copy", &files.theirs.cert_pem);
+    let each = "{ sni = '*.b.example', pool = 'b' }, { sni = '*.c.example', pool = 'c' }";
+    let both = "{ sni = '*.?.example', pool = 'b' }";
+    for (ca_of_c, rules, of_c, is_error) in [
+        ("of-c", each, "", false),
+        ("of-c", each, "fallback = 'main'", false),
+        ("of-c", each, "fallback = 'b'", true),
+        ("of-c", both, "", true),
+        ("copy", both, "", false),
+        ("of-c", "{ sni = '*.?.example', pool = 'main' }", "", false),
+        ("of-c", "{ sni = ['*.b.example', '*.c.example'], pool = 'b' }", "", false),
+        ("of-c", &format!("{{ sni = '*.c.example', pool = 'c' }}, {both}"), "", false),
+        ("of-c", &format!("{{ sni = '*.b.example', pool = 'b' }}, {both}"), "", true),
+        (
+            "of-c",
+            "{ sni = 'mqtt.example', pool = 'main' }, { sni = '*.b.example', pool = 'b' }, { cn = 'b-*', pool = 'b' }",
+            "",
+            true,
+        ),
+    ] {
+        let second = format!("{{ cert = 'second', key = 'second', client_ca = '{ca_of_c}' }}");
+        let listener = files
+            .listener(&format!("pool = 'main'\ntls.client_ca = 'DIR/ours'\nrules = [{rules}]"))
+            .replace("certificates = [", &format!("certificates = [{second}, "));
+        let text = format!(
+            "{listener}[pools.main]\nendpoints = ['127.0.0.1:1']\n[pools.b]\nendpoints = ['127.0.0.1:2']\n\
+             [pools.c]\nendpoints = ['127.0.0.1:3']\n{of_c}"
+        );
+        let errors = tidegate::config::load(&files.folder.write("tidegate.toml", &text)).err();
+        let errors = errors.map(|errors| errors.to_string()).unwrap_or_default();
+        let expected =
+            "*.c.example reach pool b, although a rule gives that pool to names with another";
+        assert_eq!(errors.contains(expected), is_error, "{rules} {of_c}: {errors}");
+        assert!(is_error || errors.is_empty(), "{rules} {of_c}: {errors}");
+    }
+}
+
 /// An instance with a broker for the tenant, and one for all others.
 struct Site {
     files: Files,

@@ -35,14 +35,14 @@ pub struct ServedName {
 }
 
 /// The client CAs of a server name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NameCa {
     /// Clients need no certificate.
     Absent,
     /// The listener's `client_ca`, or a file with the same CAs.
     OfListener,
-    /// The `client_ca` of the name's certificate.
-    Own,
+    /// The `client_ca` of the name's certificate. Files with the same CAs have the same number.
+    Own(usize),
 }
 
 /// The configuration for clients that are verified alike.
@@ -133,10 +133,12 @@ impl TlsIdentity {
         let served = names.into_iter().chain([None]).map(|name| {
             let pair = &self.certificates.for_name(name.as_deref())[0];
             let trust = self.clients.trust(pair.settings.client_ca.as_deref());
-            let ca = match trust.filter(|trust| trust.fingerprint != of_listener.fingerprint) {
-                Some(_) => NameCa::Own,
-                None if of_listener.authorities.is_empty() => NameCa::Absent,
-                None => NameCa::OfListener,
+            let fingerprint = trust.unwrap_or(of_listener).fingerprint;
+            let mut trusts = self.clients.trusts.iter();
+            let ca = match trusts.position(|(_, other)| other.fingerprint == fingerprint) {
+                Some(first @ 1..) => NameCa::Own(first),
+                _ if of_listener.authorities.is_empty() => NameCa::Absent,
+                _ => NameCa::OfListener,
             };
             ServedName { name, ca }
         });

@@ -5,7 +5,7 @@ use super::ListenerSettings;
 use crate::config::context::ConfigContext;
 use crate::config::settings::Config;
 use std::collections::{BTreeMap, BTreeSet};
-use tidegate_tier::rules::reach::NameGroup;
+use tidegate_tier::rules::reach::{NameGroup, Reach};
 use tidegate_tls::{ClientAuth, NameCa};
 
 /// `path`: the key path of the listener.
@@ -28,6 +28,7 @@ pub(super) fn check(
     uncovered_patterns(context, path, listener, &groups);
     if listener.tls.as_ref().is_some_and(|tls| tls.clients.auth == ClientAuth::Required) {
         open_pools(context, config, path, listener, &groups);
+        pools_of_other_tenants(context, config, path, listener, &groups);
     }
 }
 
@@ -71,26 +72,20 @@ fn open_pools(
     let mut others = BTreeMap::new();
     for (ca, group) in groups {
         let reach = group.reach(&listener.rules);
-        let rest = reach.has_rest.then_some(listener.pool.as_str());
-        if *ca == NameCa::Own {
+        if matches!(ca, NameCa::Own(_)) {
+            let rest = reach.has_rest.then_some(listener.pool.as_str());
             // Rules may list the names in use below a wildcard. The others are of no device.
             let is_wildcard = group.name.is_some_and(|name| name.starts_with('*'));
             guarded.extend(rest.filter(|_| !is_wildcard || reach.named.is_empty()));
             guarded.extend(reach.pools);
             of_tenants.extend(reach.named.into_iter().filter(|pool| *pool != listener.pool));
         } else {
-            let pools = reach.pools.into_iter().chain(rest);
-            // A circle of fallbacks is a mistake of its own.
-            let pools = pools.flat_map(|pool| config.with_fallbacks(pool).take(config.pools.len()));
-            others.extend(pools.map(|pool| (pool, (*ca, group.name))));
+            let pools = all_pools(config, listener, &reach);
+            others.extend(pools.into_iter().map(|pool| (pool, (*ca, group.name))));
         }
     }
     for (pool, (ca, name)) in others {
-        let name = name.map_or_else(
-            || "no server name".to_owned(),
-            |name| format!("the server name {}", name.escape_debug()),
-        );
-        let way = format!("clients that send {name} reach pool {pool}");
+        let way = way(name, pool);
         if ca == NameCa::Absent && guarded.contains(pool) {
             let message = format_args!(
                 "missing, so {way} without a certificate, while other names need one for it; write client_ca, give those names a pool of \
@@ -105,4 +100,80 @@ fn open_pools(
             context.mistake_at(&format!("{path}.rules"), message);
         }
     }
+}
+
+/// Reports the pools that a rule gives to the names of one tenant, and that the clients of another
+/// tenant's CA reach, too. Tenants share a pool on purpose if each has a pattern of its own for it.
+fn pools_of_other_tenants(
+    context: &ConfigContext<'_>,
+    config: &Config,
+    path: &str,
+    listener: &ListenerSettings,
+    groups: &[(NameCa, NameGroup<'_>)],
+) {
+    let mut tenants = Vec::new();
+    let mut owners: BTreeMap<&str, BTreeSet<NameCa>> = BTreeMap::new();
+    for (ca, group) in groups.iter().filter(|(ca, _)| matches!(ca, NameCa::Own(_))) {
+        let reach = group.reach(&listener.rules);
+        for pool in reach.named.iter().filter(|pool| **pool != listener.pool) {
+            owners.entry(pool).or_default().insert(*ca);
+        }
+        tenants.push((*ca, group.name, reach));
+    }
+    let invited = pools_by_own_pattern(listener, groups);
+    let mut intruders = BTreeMap::new();
+    for (ca, name, reach) in tenants {
+        for pool in all_pools(config, listener, &reach) {
+            let has_other_owner =
+                owners.get(pool).is_some_and(|all| all.iter().any(|one| *one != ca));
+            if has_other_owner && !invited.contains(&(pool, ca)) {
+                intruders.insert(pool, name);
+            }
+        }
+    }
+    for (pool, name) in intruders {
+        let message = format_args!(
+            "{}, although a rule gives that pool to names with another client_ca; narrow the rules or the fallback that lead there, \
+             or, to share the pool, give it an sni pattern for each tenant that matches no other tenant's names",
+            way(name, pool)
+        );
+        context.mistake_at(&format!("{path}.rules"), message);
+    }
+}
+
+/// The pool of each pattern that matches the names of only one CA, with that CA.
+fn pools_by_own_pattern<'l>(
+    listener: &'l ListenerSettings,
+    groups: &[(NameCa, NameGroup<'_>)],
+) -> BTreeSet<(&'l str, NameCa)> {
+    let mut found = BTreeSet::new();
+    for rule in &listener.rules {
+        for pattern in &rule.sni {
+            let matched = groups.iter().filter(|(_, group)| group.overlaps(pattern));
+            let mut cas = matched.map(|(ca, _)| *ca);
+            let only = cas.next().filter(|first| cas.all(|other| other == *first));
+            found.extend(only.map(|ca| (rule.pool.as_str(), ca)));
+        }
+    }
+    found
+}
+
+/// The pools that clients reach by rules or as the rest, and the fallbacks of those.
+fn all_pools<'a>(
+    config: &'a Config,
+    listener: &'a ListenerSettings,
+    reach: &Reach<'a>,
+) -> Vec<&'a str> {
+    let rest = reach.has_rest.then_some(listener.pool.as_str());
+    let pools = reach.pools.iter().copied().chain(rest);
+    // A circle of fallbacks is a mistake of its own.
+    pools.flat_map(|pool| config.with_fallbacks(pool).take(config.pools.len())).collect()
+}
+
+fn way(name: Option<&str>, pool: &str) -> String {
+    let name = name.map_or_else(
+        || "no server name".to_owned(),
+        |name| format!("the server name {}", name.escape_debug()),
+    );
+    format!("clients that send {name} reach pool {pool}")
 }
