@@ -200,6 +200,12 @@ impl<'a> Profile<'a> {
         self.is_ca.is_none() && !self.is_version_1 && self.may_sign().is_ok()
     }
 
+    /// Whether it counts as a CA without `CA:TRUE`, and also fits a client. Old roots and
+    /// self-signed devices look alike in that.
+    pub(super) fn is_root_or_device(&self) -> bool {
+        self.is_ca.is_none() && self.may_sign().is_ok() && self.allows_handshakes(TlsSide::Client)
+    }
+
     /// Whether it is self-issued, and nothing marks it as a device's. `keytool` and `openssl x509
     /// -signkey` make such roots.
     pub(super) fn looks_like_root(&self) -> bool {

@@ -101,7 +101,17 @@ fn report_missing_lists(
 ) -> Vec<CasWithoutList> {
     let cas = in_service(listed, revocation.read_at());
     let without = cas.iter().filter(|ca| revocation.signed_by(&ca.public_key).next().is_none());
-    let (rekeyed, others): (Vec<&CertificateFacts>, _) = without.partition(|ca| {
+    let (doubtful, without): (Vec<&CertificateFacts>, Vec<_>) = without
+        .partition(|ca| crl_missing == CrlMissing::Refuse && may_be_pinned(ca, listed, revocation));
+    if let Some(first) = doubtful.first() {
+        let message = format_args!(
+            "crl has no list of {}; a device with that very certificate gets in, but clients that it has signed are refused; if it \
+             is a CA, {ADD_LIST}",
+            shortened(doubtful.iter().map(|ca| ca.name.clone()))
+        );
+        file.warning(Some(first.line), message);
+    }
+    let (rekeyed, others): (Vec<&CertificateFacts>, _) = without.into_iter().partition(|ca| {
         cas.iter().any(|other| is_other_key_of(other, ca))
             || revocation.lists().iter().any(|list| list.issuer.canonical == ca.subject)
     });
@@ -124,6 +134,22 @@ fn report_missing_lists(
         missing.push(CasWithoutList { names, advice });
     }
     missing
+}
+
+/// Whether a certificate that counts as a CA may be a device's own, which needs no list. It is a
+/// CA if the files show that it signs. It also is if no list is by a listed CA, because those lists
+/// then belong to intermediates that need a root.
+fn may_be_pinned(
+    facts: &CertificateFacts,
+    listed: &[ListedCertificate],
+    revocation: &Revocation,
+) -> bool {
+    let lists = revocation.lists();
+    let mut issuers = listed.iter().flat_map(|one| &one.issuers);
+    Profile::read(&facts.der).is_some_and(|profile| profile.is_root_or_device())
+        && lists.iter().any(|list| list.signer().is_some())
+        && lists.iter().all(|list| list.issuer.canonical != facts.subject)
+        && issuers.all(|at| listed[*at].facts.public_key != facts.public_key)
 }
 
 fn is_other_key_of(other: &CertificateFacts, ca: &CertificateFacts) -> bool {

@@ -524,6 +524,52 @@ fn pinned_devices_and_cas_without_clients_need_no_list() {
     assert!(fixture.accepts(pinned.der()) && fixture.accepts(&root.client(2)));
 }
 
+/// A self-signed certificate with the name and key of `ca`, without basicConstraints. Without
+/// `usages`, it is of X.509 v1.
+fn unmarked(ca: &Ca, name: &str, usages: &[rcgen::KeyUsagePurpose]) -> CertificateDer<'static> {
+    let key = ca.issuer.key();
+    let mut own = params(name);
+    own.key_usages = usages.to_vec();
+    let der = own.self_signed(key).unwrap().der().clone();
+    if usages.is_empty() { crate::testing::without_extensions(&der, key).into() } else { der }
+}
+
+#[test]
+fn a_pinned_device_that_counts_as_a_ca_needs_no_list_and_then_signs_for_nobody() {
+    use rcgen::KeyUsagePurpose::{DigitalSignature, KeyCertSign};
+    let [root, device] = ["root", "device"].map(Ca::new);
+    for usages in [&[][..], &[DigitalSignature, KeyCertSign]] {
+        let pinned = unmarked(&device, "device", usages);
+        let mut fixture = Fixture::demanding(&[&root], &[root.list(&[])]);
+        fixture.folder.write("ca.crt", &(root.pem() + &pem("CERTIFICATE", &pinned)));
+        fixture.read();
+        assert_eq!(fixture.report.lockouts, []);
+        assert!(fixture.warnings().contains("no list of CN=device; a device with that very"));
+        assert!(fixture.accepts(&pinned) && !fixture.accepts(&device.client(1)));
+    }
+}
+
+#[test]
+fn a_root_without_basic_constraints_needs_a_list_where_the_files_show_that_it_is_one() {
+    let [other, old, namesake] = ["other", "old", "old"].map(Ca::new);
+    let issuing = Ca::until(2040, "issuing", Some((&old, 1)));
+    let version_1 = pem("CERTIFICATE", &unmarked(&old, "old", &[]));
+    let only_signs = unmarked(&old, "old", &[rcgen::KeyUsagePurpose::KeyCertSign]);
+    for (cas, lists) in [
+        (other.pem() + &pem("CERTIFICATE", &only_signs), other.list(&[])),
+        (issuing.pem() + &version_1, issuing.list(&[])),
+        (version_1.clone(), issuing.list(&[])),
+        (namesake.pem() + &version_1, namesake.list(&[])),
+    ] {
+        let mut fixture = Fixture::demanding(&[], &[]);
+        fixture.folder.write("ca.crt", &cas);
+        fixture.folder.write("0.crl", &lists);
+        fixture.settings.clients.crl.push("0.crl".into());
+        fixture.read();
+        assert_eq!(fixture.report.lockouts.len(), 1, "{}", fixture.warnings());
+    }
+}
+
 #[test]
 fn no_session_of_a_ca_without_a_list_resumes_once_lists_are_demanded() {
     let [a, b] = ["a", "b"].map(Ca::new);
