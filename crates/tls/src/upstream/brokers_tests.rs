@@ -194,14 +194,24 @@ fn a_file_without_a_valid_certificate_locks_all_brokers_out() {
     let [expired, current] = [2026, 2040].map(|year| Ca::until(year, &year.to_string(), None));
     let below_expired = Ca::until(2040, "issuing", Some((&expired, 1)));
     let now = std::time::UNIX_EPOCH + Duration::from_secs(IN_2027);
-    for (cas, lockouts) in
-        [(&[&expired][..], 1), (&[&expired, &below_expired], 1), (&[&expired, &current], 0)]
-    {
+    let mut for_clients = Ca::new("clients");
+    let mut limited = crate::testing::params("clients");
+    limited.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    limited.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+    for_clients.certificate = limited.self_signed(for_clients.issuer.key()).unwrap();
+    for (cas, lockouts, warnings) in [
+        (&[&expired][..], 1, 0),
+        (&[&expired, &below_expired], 1, 0),
+        (&[&expired, &current], 0, 0),
+        (&[&for_clients], 1, 1),
+        (&[&for_clients, &expired], 1, 1),
+        (&[&for_clients, &current], 0, 1),
+    ] {
         let mut folder = MemoryFolder::default();
         folder.write("ca.crt", &cas.iter().map(|ca| ca.pem()).collect::<String>());
         let ca = Some("ca.crt".into());
         let settings = OutboundSettings { ca, server_name: None, pair: None, verify: true };
         let (_, report) = crate::check_outbound(&settings, &folder.files(), now);
-        assert_eq!((report.lockouts.len(), report.warnings.len()), (lockouts, 0));
+        assert_eq!((report.lockouts.len(), report.warnings.len()), (lockouts, warnings));
     }
 }

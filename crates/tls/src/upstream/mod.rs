@@ -256,13 +256,16 @@ fn listed_in(
         let found = pem.listed(|_| true);
         return file.mistake(None, format_args!("no certificate in it, but {found}"));
     }
+    let mut may_vouch = Vec::new();
     for facts in &known {
         let name = &facts.name;
         if let Err(error) = facts.anchor() {
             return file.mistake(Some(facts.line), format_args!("{name} cannot be a CA: {error}"));
         }
         let profile = Profile::read(&facts.der).ok_or(Fault::Malformed);
-        match profile.and_then(|profile| path::check_authority(TlsSide::Server, &profile)) {
+        let checked = profile.and_then(|profile| path::check_authority(TlsSide::Server, &profile));
+        may_vouch.push(matches!(checked, Ok(()) | Err(Fault::NotACa(_))));
+        match checked {
             Ok(()) => {}
             Err(Fault::NotACa(why)) => {
                 file.note_at(
@@ -274,17 +277,19 @@ fn listed_in(
         }
     }
     let listed = with_issuers(&known.iter().collect::<Vec<_>>(), algorithms);
-    report_dates(&listed, &mut file);
+    report_lockout(&listed, &may_vouch, &mut file);
     Some(listed)
 }
 
-/// Reports if no certificate in `ca` is valid now. A bundle may well have some that are not, so
-/// only the last one to expire is warned of.
-fn report_dates(listed: &[ListedCertificate], file: &mut FileReport<'_>) {
+/// Reports if no certificate in `ca` can vouch for a broker now. A bundle may well have some that
+/// cannot, so only the last one to expire is warned of. `may_vouch`: whether each of `listed` may
+/// sign for servers or be a broker's own.
+fn report_lockout(listed: &[ListedCertificate], may_vouch: &[bool], file: &mut FileReport<'_>) {
     let Some(now) = file.report.now else {
         return;
     };
-    let dated = listed.iter().zip(path::ends(listed));
+    let dated = listed.iter().zip(path::ends(listed)).zip(may_vouch);
+    let dated = dated.filter_map(|(dated, may_vouch)| may_vouch.then_some(dated));
     let begun = dated.filter(|(one, _)| one.facts.validity.is_none_or(|(begin, _)| begin <= now));
     if let Some((last, _)) = begun.max_by_key(|(_, end)| *end).filter(|(_, end)| now <= *end) {
         validity::check(std::slice::from_ref(&last.facts), "", file);
@@ -292,7 +297,7 @@ fn report_dates(listed: &[ListedCertificate], file: &mut FileReport<'_>) {
     }
     let all: Vec<_> = listed.iter().map(|one| one.facts.clone()).collect();
     let message = format_args!(
-        "no certificate in it is valid now ({}), so all brokers are refused; add the brokers' current CA",
+        "no certificate in it is valid for servers now ({}), so all brokers are refused; add the brokers' current CA",
         validity::listed(&all)
     );
     file.lockout(None, message);
