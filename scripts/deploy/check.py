@@ -85,6 +85,7 @@ VALUES = RELEASED_VALUES | {
     "held wills": {"brokers": {"apiKeySecret": "emqx-key"}, "settings": {"goodbye": {"hold": "30s"}}},
     "a read-only token": {"readToken": True, "podMonitor": {"enabled": True}},
     "client certificates": releases.MUTUAL_TLS,
+    "TLS for the admin API": releases.ADMIN_TLS | {"readToken": True},
     "IPv6": {"ipv6": True},
     "IPv6 on the nodes' network": {"ipv6": True, "hostNetwork": True},
     "any key": {
@@ -137,6 +138,8 @@ REFUSED = [
     ({"readToken": True} | RELEASED_VALUES["configuration of one's own"], "read.token"),
     ({"serviceMonitor": {"enabled": True}} | RELEASED_VALUES["configuration of one's own"], "read.token"),
     ({"readToken": True, "settings": {"admin": {"token_file": "/own/token"}}}, "read.token"),
+    ({"podMonitor": {"enabled": True}} | releases.ADMIN_TLS, "scheme: https"),
+    ({"serviceMonitor": {"enabled": True}} | releases.ADMIN_TLS, "scheme: https"),
 ]
 
 misses = []
@@ -205,6 +208,7 @@ def configuration(where, text, tidegate, is_ipv6=False):
     with tempfile.TemporaryDirectory() as folder:
         folder = pathlib.Path(folder)
         paths = {"/etc/tidegate/secrets": "s", "/etc/tidegate/emqx": "s", "/etc/tidegate/tls": "t", "/run/secrets": "s"}
+        paths["/etc/tidegate/admin"] = "t"
         for path, there in paths.items():
             text = text.replace(path, str(folder / there))
         text = text.replace("/etc/tidegate/clients/devices.crt", str(ROOT / "tests/fixtures/tls/clients.crt"))
@@ -315,6 +319,7 @@ def check_helm(tidegate):
         releases.fallback_path,
         releases.monitoring,
         releases.tokens,
+        releases.admin_tls,
     )
     for check in checks:
         for fault in check():

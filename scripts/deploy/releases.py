@@ -6,6 +6,7 @@ Each check yields its faults. A copy of the chart stands in for a cluster: its `
 import base64
 import json
 import pathlib
+import re
 import shutil
 import tempfile
 import tomllib
@@ -20,6 +21,10 @@ CHART = ROOT / "deploy/helm/tidegate"
 # The chart of c892cfc.
 RELEASED = ROOT / "tests/fixtures/released/chart"
 MUTUAL_TLS = yaml.safe_load((CHART / "values-mtls.yaml").read_text())
+# The values that the manual shows.
+ADMIN_TLS = yaml.safe_load(
+    re.findall(r"## TLS for the admin API.*?```yaml(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.DOTALL)[0]
+)
 LOOKUP = "lookup (index . 1) (index . 2) (first .).Release.Namespace (index . 3)"
 FROM_FILE = 'get ((first .).Files.Get "cluster.json" | fromJson) (printf "%s/%s" (index . 2) (index . 3)) | default dict'
 
@@ -270,3 +275,18 @@ def tokens() -> Iterator[str]:
             yield from lost({"token_file": read, "write_token_file": admin}, configuration(objects)["admin"], "admin")
             (container,) = objects["Deployment/tidegate"]["spec"]["template"]["spec"]["containers"]
             yield from lost([{"name": "TIDEGATE_TOKEN_FILE", "value": admin}], container["env"], "env")
+
+
+def admin_tls() -> Iterator[str]:
+    """`helm test` speaks HTTPS exactly where the API has TLS, however the configuration spells that."""
+    admin = '[admin]\nbind = "[::]:9090"\n\n'
+    for values, scheme in (
+        ({}, "http"),
+        (ADMIN_TLS, "https"),
+        ({"extraConfig": '[admin.tls]\ncert = "a"\n'}, "https"),
+        ({"config": admin + 'tls.cert = "a"\n'}, "https"),
+        ({"config": admin + '# tls.cert = "a"\n[[listeners]]\ntls.cert = "a"\n'}, "http"),
+    ):
+        for container in render(values)["Pod/tidegate-test"]["spec"]["containers"]:
+            if container["args"][-1] != f"{scheme}://tidegate-admin:9090":
+                yield f"{values}: helm test runs {container['args']}"

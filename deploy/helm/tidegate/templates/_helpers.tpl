@@ -48,6 +48,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- if or .Values.readToken .Values.podMonitor.enabled (.Values.serviceMonitor).enabled -}}true{{- end -}}
 {{- end -}}
 
+{{/* https if the configuration has admin.tls, in any of the spellings of TOML. The probes need no TLS even then. */}}
+{{- define "tidegate.adminScheme" -}}
+{{- $pattern := `(?m)^\s*(\[?admin\.tls\b|admin *= *\{.*\btls\b|\[admin\].*(\n\s*[^\[\s].*)*\n\s*tls\b)` -}}
+{{ ternary "https" "http" (regexMatch $pattern (include "tidegate.config" .)) }}
+{{- end -}}
+
 {{- define "tidegate.probeHost" -}}
 {{- if eq (include "tidegate.adminHost" .) "127.0.0.1" -}}, host: 127.0.0.1{{- end -}}
 {{- end -}}

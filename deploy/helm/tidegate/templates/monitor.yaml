@@ -2,6 +2,9 @@
 {{- if and (include "tidegate.hasReadToken" .) (not (and (contains "secrets/read.token" $config) (contains "write_token_file" $config))) }}
 {{- fail "with a monitor or readToken, [admin] in config or settings needs token_file = \"/etc/tidegate/secrets/read.token\" and a write_token_file" }}
 {{- end }}
+{{- if and (or .Values.podMonitor.enabled (.Values.serviceMonitor).enabled) (eq (include "tidegate.adminScheme" .) "https") }}
+{{- fail "the chart's monitors scrape by HTTP, which admin.tls refuses: set readToken=true instead, and write a monitor with scheme: https and a tlsConfig (docs/kubernetes.md)" }}
+{{- end }}
 {{- if .Values.podMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor

@@ -15,7 +15,7 @@ spec:
   containers:
     {{- range list "status" "pools" }}
     - name: {{ . }}
-      args: [{{ . }}, --admin, "http://{{ include "tidegate.fullname" $ }}-admin:9090"]
+      args: [{{ . }}, --admin, "{{ include "tidegate.adminScheme" $ }}://{{ include "tidegate.fullname" $ }}-admin:9090"]
       {{- include "tidegate.container" $ | nindent 6 }}
     {{- end }}
 {{- end }}
