@@ -7,11 +7,13 @@
 # Enough for three EMQX nodes to start and to join.
 deadline=$(($(date +%s) + 180))
 token=$(cat /run/secrets/admin.token)
+# BusyBox's wget takes a header only as an argument, which every user of the host can see. So it never gets the token that writes.
+read_token=$(cat /run/secrets/read.token)
 
 fail() { echo "The test cluster is not ready: $1. See: $COMPOSE logs" >&2 && exit 1; }
 
 # get INSTANCE RESOURCE: prints an answer of the admin API, or the error. Docker passes the user's proxy variables to containers, hence -Y.
-get() { timeout 5 wget -q -Y off -O - --header "Authorization: Bearer $token" "http://$1:9090/api/v1/$2" 2>&1; }
+get() { timeout 5 wget -q -Y off -O - --header "Authorization: Bearer $read_token" "http://$1:9090/api/v1/$2" 2>&1; }
 
 # wait_for_three INSTANCE RESOURCE STATES NOUN: waits until a list of the admin API has three entries whose state matches the pattern.
 wait_for_three() {

@@ -36,7 +36,8 @@ async def tier(bed: Bed, has_namespace: bool) -> list[Instance]:
 async def guide(bed: Bed, tier: list[Instance], patience_s: int = 30) -> subprocess.CompletedProcess[str]:
     """Runs the script with the test's folder for its volumes, and with a hosts file for the engine's DNS."""
     bed.write("addresses.sh", "addresses() { :; }\n")
-    bed.write("admin.token", "unused\n")
+    for token in ("admin.token", "read.token"):
+        bed.write(token, "unused\n")
     hosts = bed.write("hosts", "".join(f"{instance.host} {instance.name}\n" for instance in tier))
     script = (REPOSITORY / "deploy/test-cluster/guide.sh").read_text()
     for old, new in (("/config/", "./"), ("/run/secrets/", "./"), ("+ 180", f"+ {patience_s}")):
