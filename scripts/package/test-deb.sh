@@ -224,6 +224,15 @@ only_root_is_served
 within sh -ec 'sed -i 1d /etc/tidegate/tidegate.toml && systemctl restart tidegate'
 wait_until "ready" within tidegate status
 
+step "under a unit without netlink, the instance is ready, and its refusal of root names the fix"
+within sh -ec 'mkdir -p /run/systemd/system/tidegate.service.d && cd /run/systemd/system/tidegate.service.d &&
+    printf "[Service]\nRestrictAddressFamilies=~AF_NETLINK\n" >netlink.conf && systemctl daemon-reload && systemctl restart tidegate'
+wait_until "ready" within tidegate status
+within tidegate clients >"$state/log" 2>&1 && fail "a user who cannot be found is served"
+grep -q AF_NETLINK "$state/log" || fail "the refusal does not name AF_NETLINK: $(cat "$state/log")"
+within sh -ec 'rm /run/systemd/system/tidegate.service.d/netlink.conf && systemctl daemon-reload && systemctl restart tidegate'
+wait_until "ready" within tidegate status
+
 step "hardening, as the kernel sees it"
 pid=$(main_pid)
 status=$(within cat "/proc/$pid/status")
