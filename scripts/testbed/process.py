@@ -42,6 +42,10 @@ class Process:
         lines = Path(f"/proc/{self.pid}/status").read_text().splitlines()
         return next(int(line.split()[1]) for line in lines if line.startswith(f"{field}:"))
 
+    def cpu_us(self) -> float:
+        """Returns the CPU time that its living threads have used."""
+        return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{self.pid}/task").glob("*/schedstat")) / 1000
+
     def send_signal(self, number: signal.Signals) -> None:
         self._child.send_signal(number)
 

@@ -34,10 +34,6 @@ _held: list[socket.socket] = []
 _client_ports = itertools.count(10000)
 
 
-def cpu_us(process: Process) -> float:
-    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{process.pid}/task").glob("*/schedstat")) / 1000
-
-
 def connect_clients(host: str, broker: socket.socket, count: int) -> None:
     """Plays the clients of the proxy on `host`, and the broker for them."""
     socket.setdefaulttimeout(SETUP_TIMEOUT_S)
@@ -99,9 +95,9 @@ async def costs_us(bed: Bed, kind: str, broker_host: str) -> list[float]:
             used += missing
         samples = []
         for _ in range(BATCHES):
-            before = cpu_us(process)
+            before = process.cpu_us()
             measured.connect(BATCH)
-            samples.append((cpu_us(process) - before) / BATCH)
+            samples.append((process.cpu_us() - before) / BATCH)
             used += BATCH
         if await established(f"dst {broker_host}:1883") < used:
             raise SetupError(f"{kind} has lost connections")
