@@ -6,6 +6,7 @@
 //! | 0x88 server unavailable, 0x89 busy, 0x97 quota exceeded, 0x9f connection rate exceeded | 3 | full: alive, a later probe may succeed |
 //! | 0x9c use another server, 0x9d server moved | - | draining |
 //! | 0x85 client id, 0x86 user or password, 0x87 not authorized, 0x8a banned, 0x8c method | 2, 4, 5 | up, with advice |
+//! | 0x84 unsupported protocol version | 1 | up, with advice |
 //! | everything else | | down |
 //!
 //! A broker that refuses the probe's identity works, so this is a warning. If it meant down, a
@@ -173,6 +174,15 @@ fn classify(version: u8, code: u8, took: Duration) -> Result<ProbeOutcome, Probe
         (_, 0) => Ok(ProbeResult::Accepted(took).into()),
         (5, 0x88 | 0x89 | 0x97 | 0x9f) | (4, 3) => Ok(ProbeResult::Full(reason()).into()),
         (5, 0x9c | 0x9d) => Ok(ProbeResult::Draining(reason()).into()),
+        // A broker that lacks the probe's version answers with the code of one that it has.
+        (_, 0x01 | 0x84) => Ok(ProbeOutcome::Verdict {
+            result: ProbeResult::Up(took),
+            advice: Some(format!(
+                "the broker refuses the probe's version of MQTT: {}; set health.version = {}",
+                reason(),
+                if version == 5 { 4 } else { 5 }
+            )),
+        }),
         _ if refuses_identity(version, code) => Ok(ProbeOutcome::Verdict {
             result: ProbeResult::Up(took),
             advice: Some(format!(
@@ -285,12 +295,27 @@ mod tests {
             (b"\x20\x03\x00\x9c\x00", OutcomeKind::Draining),
             (b"\x20\x03\x00\x86\x00", OutcomeKind::Up),
             (b"\x20\x03\x00\x80\x00", OutcomeKind::Down),
-            (b"\x20\x02\x00\x01", OutcomeKind::Down),
+            (b"\x20\x02\x00\x01", OutcomeKind::Up),
         ] {
             let (received, outcome) =
                 exchange(plain(), ProxyHeader::None, CONNECT_V5.len(), reply).await;
             assert_eq!(OutcomeKind::of(&outcome), expected, "{reply:02x?}: {outcome:?}");
             assert_eq!(received, CONNECT_V5, "no DISCONNECT after a refusal");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_broker_that_lacks_the_version_is_up_and_the_advice_names_the_other() {
+        for (version, other) in [(5, "health.version = 4"), (4, "health.version = 5")] {
+            for reply in [&b"\x20\x02\x00\x01"[..], b"\x20\x03\x00\x84\x00"] {
+                let login = connect(version, "probe-1", Some("me"), None);
+                let (_, outcome) =
+                    exchange(login, ProxyHeader::None, CONNECT_V5.len(), reply).await;
+                let ProbeOutcome::Verdict { result: ProbeResult::Up(_), advice } = outcome else {
+                    panic!("{version}, {reply:02x?}: {outcome:?}");
+                };
+                assert!(advice.unwrap().ends_with(other));
+            }
         }
     }
 
@@ -407,13 +432,13 @@ mod tests {
     fn every_code_has_its_verdict() {
         for code in 0..=u8::MAX {
             let v5 = match code {
-                0 | 0x85 | 0x86 | 0x87 | 0x8a | 0x8c => OutcomeKind::Up,
+                0 | 1 | 0x84..=0x87 | 0x8a | 0x8c => OutcomeKind::Up,
                 0x88 | 0x89 | 0x97 | 0x9f => OutcomeKind::Full,
                 0x9c | 0x9d => OutcomeKind::Draining,
                 _ => OutcomeKind::Down,
             };
             let v4 = match code {
-                0 | 2 | 4 | 5 => OutcomeKind::Up,
+                0..=2 | 4 | 5 | 0x84 => OutcomeKind::Up,
                 3 => OutcomeKind::Full,
                 _ => OutcomeKind::Down,
             };
