@@ -16,6 +16,7 @@ x-node-settings: &node-settings
   EMQX_CLUSTER__STATIC__SEEDS: "[emqx@node1.emqx.internal,emqx@node2.emqx.internal,emqx@node3.emqx.internal]"
   EMQX_NODE__COOKIE: "${EMQX_COOKIE:-only-for-trying-out}"
   EMQX_DASHBOARD__DEFAULT_PASSWORD: "${EMQX_DASHBOARD_PASSWORD:-public}"
+  EMQX_AUTHORIZATION__NO_MATCH: deny
   EMQX_LISTENERS__TCP__DEFAULT__PROXY_PROTOCOL: "true"
 
 x-instance: &instance

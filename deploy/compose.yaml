@@ -27,6 +27,9 @@ x-emqx-settings: &emqx-settings
   # The shared secret of the nodes. scripts/gen-certs.sh writes it and the passwords into .env.
   EMQX_NODE__COOKIE: "${EMQX_COOKIE:?run scripts/gen-certs.sh --containers}"
   EMQX_DASHBOARD__DEFAULT_PASSWORD: "${EMQX_DASHBOARD_PASSWORD:?run scripts/gen-certs.sh --containers}"
+  # A stopping node drops its checks before it closes its listener. A client that gets in then can neither publish nor subscribe.
+  # Other clients notice nothing, because the last rule of EMQX's own acl.conf allows what no other rule denies.
+  EMQX_AUTHORIZATION__NO_MATCH: deny
   # With this, the EMQX listener only accepts connections from the tier.
   EMQX_LISTENERS__TCP__DEFAULT__PROXY_PROTOCOL: "true"
 
