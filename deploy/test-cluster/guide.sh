@@ -62,7 +62,7 @@ Try three failures, and watch the page of lb-2. The second command ends each one
 2. A broker dies. It leaves DNS and the page's table, and its devices reconnect to another broker.
   $COMPOSE kill broker-1
   $COMPOSE start broker-1
-3. A broker hangs. It fails its health check and gets no new clients.
+3. A broker hangs. Its port stays open, so an instance notices that when a new client gets no answer there, and then prefers the others.
    With EMQX, logins at the other nodes hang, too, because they wait for a lock on this one: see docs/emqx.md#a-node-that-hangs.
   $COMPOSE pause broker-2
   $COMPOSE unpause broker-2

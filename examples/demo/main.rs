@@ -180,7 +180,7 @@ protocol = "mqtt-ws"
 pool = "brokers"
 [pools.brokers]
 discover = "dns+a://{NAME}:{mqtt}"
-health = {{ probe = "mqtt", interval = "1s" }}
+health = {{ interval = "1s" }}
 "#,
         number = index + 1,
         dns_server = own.dns_server(),

@@ -3,7 +3,7 @@
 //!
 //! The first byte selects a request (0), a response (1) or frames. For frames it is also the
 //! position of the first split and the size of the following pieces. The same pieces are also
-//! written as MQTT, and have to come out unchanged, with no two packets in a message.
+//! written as MQTT, and have to come out unchanged, with each packet in a message of its own.
 
 #![no_main]
 
@@ -11,11 +11,14 @@ use libfuzzer_sys::fuzz_target;
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{Decoded, FixedHeader, Framer};
 use tidegate_wire::websocket::{
-    Frames, KeptHeaders, MessageWriter, ParsedRequest, PeerCloseState, SourceBacklog, UpgradeRules,
+    FramePosition, Frames, KeptHeaders, MessageWriter, ParsedRequest, PeerCloseState, SourceBacklog, UpgradeRules,
     empty_lines, forwarded_for, head_length, normal_origin, read_request, read_response,
 };
 
 const MESSAGE_BYTES_MAX: u64 = 300;
+
+/// The longest incomplete fixed header.
+const HEADER_BYTES_MAX: usize = 4;
 
 fuzz_target!(|input: &[u8]| {
     match input.split_first() {
@@ -72,7 +75,7 @@ fn check_messages(cut: usize, stream: &[u8]) {
             scratch.inbound.plain()[..read.len()].copy_from_slice(read);
             let payload = scratch.inbound.payload(0..read.len());
             wire.extend_from_slice(writer.wrap(&mut frames, payload, || backlog, &mut spare));
-            assert!(backlog == SourceBacklog::Waiting || writer.carried() == 0);
+            assert!(backlog == SourceBacklog::Waiting || writer.carried() <= HEADER_BYTES_MAX);
         }
     });
     writer.append(&mut frames, &[], SourceBacklog::Empty, &mut wire);
@@ -82,18 +85,18 @@ fn check_messages(cut: usize, stream: &[u8]) {
     for byte in wire.chunks_mut(1) {
         let opened = peer.open(byte, &mut Vec::new());
         received.extend_from_slice(&byte[opened.plain]);
-        if opened.frames > 0 {
+        if peer.position().is_some_and(FramePosition::is_between) {
             message_ends.push(received.len());
         }
     }
-    assert_eq!(received, stream);
-    let mut end = 0;
+    assert_eq!(received, stream[..stream.len() - writer.carried()]);
+    let (mut end, mut message_ends) = (0, message_ends.into_iter());
     while let Ok(Decoded::Complete { value: header, .. }) = FixedHeader::decode(&stream[end..])
         && header.packet_type != 0
         && header.packet_length() <= stream.len() - end
     {
         end += header.packet_length();
-        assert!(message_ends.contains(&end));
+        assert_eq!(message_ends.next(), Some(end));
     }
 }
 

@@ -316,6 +316,7 @@ def check_helm(tidegate):
         releases.mutual_tls,
         releases.evacuations,
         releases.holds,
+        releases.check_of_named_brokers,
         releases.fallback_path,
         releases.monitoring,
         releases.tokens,

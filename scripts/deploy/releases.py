@@ -239,6 +239,14 @@ def holds() -> Iterator[str]:
             yield f"with {values}, the notes are wrong about wills"
 
 
+def check_of_named_brokers() -> Iterator[str]:
+    """Brokers that need not be EMQX get the MQTT check only with a login."""
+    for health, expected in (({}, "tcp"), ({"username": "tidegate"}, "mqtt")):
+        values = {"brokers": {"name": "mosquitto"}, "settings": {"pools": {"emqx": {"health": health}}} if health else {}}
+        if (found := configuration(render(values))["pools"]["emqx"]["health"]["probe"]) != expected:
+            yield f"with {values}, health.probe is {found}"
+
+
 def fallback_path() -> Iterator[str]:
     """Only the check of EMQX 5 and later gets that path. Another probe would refuse the key."""
     for brokers, health, expected in (

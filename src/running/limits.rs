@@ -24,7 +24,7 @@ impl ResourceLimits {
     pub(crate) fn of(config: &Config, workers: usize) -> Self {
         Self {
             connection_limit: ConnectionLimit::new(connections_max(config)),
-            buffers: Arc::new(BufferBudget::new(config.limits.buffers_max, workers)),
+            buffers: Arc::new(BufferBudget::new(buffers_max(config), workers)),
             memory: Arc::default(),
         }
     }
@@ -33,11 +33,21 @@ impl ResourceLimits {
     pub(crate) fn change(&self, config: &Config) {
         // `ListenerSet::commit` applies `handshakes_max`, and `Memory::watch` reads `memory` at
         // each use.
-        let LimitSettings { max_connections: _, buffers_max, handshakes_max: _, memory: _ } =
+        let LimitSettings { max_connections: _, buffers_max: _, handshakes_max: _, memory: _ } =
             config.limits;
         self.connection_limit.set_max(connections_max(config));
-        self.buffers.set_max(buffers_max);
+        self.buffers.set_max(buffers_max(config));
     }
+
+    /// The lower of `buffers_max` and `memory`, which both bound the buffers.
+    fn buffers_limit(&self) -> usize {
+        let memory_max = self.memory.usage().and_then(|(_, max)| usize::try_from(max).ok());
+        self.buffers.max().min(memory_max.unwrap_or(usize::MAX))
+    }
+}
+
+fn buffers_max(config: &Config) -> usize {
+    config.limits.buffers_max.unwrap_or(BufferBudget::UNLIMITED)
 }
 
 impl Collector for ResourceLimits {
@@ -57,8 +67,8 @@ impl Collector for ResourceLimits {
             ),
             (
                 "tidegate_buffers_limit_bytes",
-                "Above this, the connections that have been slow the longest are closed",
-                self.buffers.max(),
+                "The lower of limits.buffers_max and limits.memory, at which slow connections are closed",
+                self.buffers_limit(),
             ),
             (
                 "tidegate_local_ports",
@@ -199,6 +209,8 @@ mod tests {
         let config = |keys| config_with("", &format!("[instance]\nworkers = 1\n[limits]\n{keys}"));
         let limits = ResourceLimits::of(&config(""), 1);
         limits.change(&config("max_connections = 7\nbuffers_max = '1MiB'"));
-        assert_eq!((limits.connection_limit.max(), limits.buffers.max()), (7, 1 << 20));
+        assert_eq!((limits.connection_limit.max(), limits.buffers_limit()), (7, 1 << 20));
+        limits.change(&config(""));
+        assert_eq!(limits.buffers.max(), BufferBudget::UNLIMITED);
     }
 }

@@ -382,3 +382,21 @@ fn every_alert_is_listed_under_its_highest_severity() {
     assert_eq!(named(urgent), critical);
     assert_eq!(named(rest.split("\n#").next().unwrap()), &all - &critical);
 }
+
+/// A broker may block the address of an instance whose health checks fail to log in.
+#[test]
+fn nothing_that_we_ship_has_the_mqtt_check_without_a_login() {
+    let pages = pages().into_iter().filter(|page| page != "docs/upgrading.md");
+    let shipped = ["config", "deploy", "examples", "src/cli/init"].into_iter().flat_map(files);
+    let mut found = 0;
+    for path in pages.map(|page| root().join(page)).chain(shipped) {
+        let text = String::from_utf8_lossy(&std::fs::read(&path).unwrap()).into_owned();
+        for passage in text.split("\n\n").flat_map(|paragraph| paragraph.split("\n|")) {
+            if passage.contains("probe = \"mqtt\"") || passage.contains("probe: mqtt") {
+                assert!(passage.contains("username"), "{}: {passage}", path.display());
+                found += 1;
+            }
+        }
+    }
+    assert!(found > 0, "the manual shows that check");
+}

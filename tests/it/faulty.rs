@@ -45,7 +45,7 @@ async fn short_reads_and_writes_lose_nothing() {
     let listeners = format!(
         "[[listeners]]\nbind = \"{plain}\"\nprotocol = \"tcp\"\npool = \"brokers\"\n\
          [[listeners]]\nbind = \"{secured}\"\nprotocol = \"tcp\"\npool = \"brokers\"\n\
-         tls = {{ cert = {cert:?}, key = {key:?}, alpn = [] }}"
+         tls = {{ cert = {cert:?}, key = {key:?} }}"
     );
     let faults = "seed=1 short=500 shortage=200";
     let process = Process::start_faulty(broker.addr(), 1024, &listeners, faults);

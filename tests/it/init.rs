@@ -269,24 +269,14 @@ async fn a_tier_from_init_is_upgraded_without_cutting_a_plain_client() {
 }
 
 #[tokio::test]
-#[ignore = "depends on real time"]
-async fn a_broker_that_refuses_the_probe_is_up_until_it_hangs() {
-    let refuses = Script::Connack(5);
-    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), refuses).await.unwrap();
+async fn the_health_check_of_an_unknown_broker_tries_no_login() {
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Mute).await.unwrap();
     let folder = Folder::new();
     let [host] = own_hosts();
     let options = format!("--brokers {} --tier {host}", broker.addr());
     let instances = run_printed(&folder, &init(&folder, "tier", &options).1, "only").await;
+    // A check that sends a CONNECT would never get its answer.
     instances[0].wait_logged(1, "to=\"up\"").await;
-    assert!(!instances[0].log().contains("WARN"), "{}", instances[0].log());
-
-    broker.set(Script::Mute);
-
-    // The next probe, and the one after its timeout.
-    let probes = broker.accepted();
-    broker.wait_accepted(probes + 1).await;
-    broker.wait_accepted(probes + 2).await;
-    wait::until("it is down", || instances[0].log().contains("CONNACK timed out")).await;
 }
 
 #[test]

@@ -132,7 +132,7 @@ name = "tcps"
 bind = "127.0.0.1:0"
 protocol = "tcp"
 pool = "brokers"
-tls = {{ cert = "server.crt", key = "server.key", alpn = [] }}
+tls = {{ cert = "server.crt", key = "server.key" }}
 {listener}
 {more}
 [pools.brokers]

@@ -109,9 +109,59 @@ async fn a_connect_comes_in_as_many_pieces_as_the_client_likes() {
 }
 
 #[tokio::test]
+async fn by_default_a_client_may_ask_for_any_path() {
+    let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
+    let rig = Rig::start_with(&[broker.addr()], "", "", &listener(""));
+    rig.wait_eligible(1).await;
+    for path in ["/", "/ws", "/mqtt/v1?token=1"] {
+        let dialer = Dialer::plain(rig.addr("ws")).websocket(path, &[]);
+        Client::connect(&dialer, &Connect::new(Version::V311, "a")).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn by_default_a_message_may_have_any_size() {
+    let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
+    let rig = Rig::start_with(&[broker.addr()], "", "", &listener(""));
+    rig.wait_eligible(1).await;
+    let mut client = TcpStream::connect(rig.addr("ws")).await.unwrap();
+    let header_of_4_gib = b"\x82\xff\0\0\0\x01\0\0\0\0\0\0\0\0";
+    let connect = Connect::new(Version::V311, "much").bytes();
+    client.write_all(&[REQUEST.as_bytes(), header_of_4_gib, &connect].concat()).await.unwrap();
+    let mut received = Vec::new();
+    while !received.ends_with(b"\x20\x02\0\0") {
+        received.push(wait::within("the CONNACK", client.read_u8()).await.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn alpn_is_confirmed_if_ours_is_offered_and_other_clients_go_on_without() {
+    let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
+    let rig = Rig::start_with(&[broker.addr()], "", "", WSS);
+    let long = "a".repeat(255);
+    for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
+        for (listener, offered, confirmed) in [
+            ("mqtts", &["x-amzn-mqtt-ca"][..], None),
+            ("mqtts", &[&long, "mqtt"], Some("mqtt")),
+            ("mqtts", &[], None),
+            ("wss", &["mqtt"], None),
+            ("wss", &["h2", "http/1.1"], Some("http/1.1")),
+        ] {
+            let mut config = (*rig.authority.client_config_for(&[version], None)).clone();
+            config.alpn_protocols = offered.iter().map(|name| name.as_bytes().to_vec()).collect();
+            let tcp = TcpStream::connect(rig.addr(listener)).await.unwrap();
+            let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
+            let tls = connector.connect("localhost".try_into().unwrap(), tcp).await.unwrap();
+            let selected = tls.get_ref().1.alpn_protocol();
+            assert_eq!(selected, confirmed.map(str::as_bytes), "{listener} {offered:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_refused_upgrade_gets_its_status_and_is_counted() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
-    let more = "ws = { origins = [\"https://app.example\"], headers_bytes_max = 512, health_path = \"/healthz\" }";
+    let more = "ws = { path = \"/mqtt\", origins = [\"https://app.example\"], headers_bytes_max = 512, health_path = \"/healthz\" }";
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener(more));
     rig.wait_eligible(1).await;
     let addr = rig.addr("ws");
@@ -395,7 +445,8 @@ async fn an_empty_line_before_a_request_is_ignored() {
 #[tokio::test]
 async fn an_oversized_message_gets_its_close_code_while_it_is_still_being_sent() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
-    let rig = Rig::start_with(&[broker.addr()], "", "", &listener(""));
+    let more = "ws = { message_bytes_max = \"8MiB\" }";
+    let rig = Rig::start_with(&[broker.addr()], "", "", &listener(more));
     rig.wait_eligible(1).await;
     let connect = frame(0x82, &Connect::new(Version::V311, "much").bytes());
     // A message of 16 MB, where 8 MB are allowed.

@@ -1,5 +1,4 @@
-//! A WebSocket message from tidegate holds no more than one MQTT packet, for clients and for
-//! brokers.
+//! A WebSocket message from tidegate holds exactly one MQTT packet, for clients and for brokers.
 
 use crate::manual_broker::any;
 use crate::rig::{get, metric};
@@ -62,6 +61,22 @@ impl Peer {
             assert_eq!(received.len(), expected.len(), "the length of message {number}");
             assert_eq!(received, expected, "message {number}");
         }
+    }
+
+    /// Waits until these bytes have arrived as the end of an incomplete frame, and reads nothing.
+    async fn expect_begun(&self, begun: &[u8]) {
+        let Self::Ws(socket) = self else { panic!("no WebSocket") };
+        wait::until_async("the beginning of a message", async || {
+            let mut bytes = vec![0; 2 * READ_BYTES];
+            let length = socket.get_ref().peek(&mut bytes).await.unwrap();
+            bytes[..length].ends_with(begun)
+        })
+        .await;
+    }
+
+    fn websocket(&mut self) -> &mut WebSocketStream<TcpStream> {
+        let Self::Ws(socket) = self else { panic!("no WebSocket") };
+        socket
     }
 
     /// The next message, or `tcp_bytes` without a WebSocket.
@@ -178,12 +193,6 @@ impl Site {
         sender.send(bytes).await;
         kill_process(pid, Signal::CONT).unwrap();
     }
-
-    async fn upgrade(&mut self) {
-        let new = RunningBinary::start_with_log(&self.file, &self.file.with_extension("new"));
-        wait::until("the old process has ended", || self.running.ended().is_some()).await;
-        self.running = new;
-    }
 }
 
 /// Packets with one and with two bytes of length, of about 130 bytes on average.
@@ -241,9 +250,40 @@ async fn a_full_read_does_not_wait_for_the_rest_of_its_last_packet() {
     let (begun, rest) = packet.split_at(READ_BYTES - packet.len());
     let (mut client, mut broker) = site.join(Version::V311).await;
     site.send_at_once(&mut broker, &[&packet, begun].concat()).await;
-    client.expect(&[packet.as_slice(), begun]).await;
+    client.expect_begun(begun).await;
     broker.send(&[rest, b"\xd0\0"].concat()).await;
-    client.expect(&[rest, b"\xd0\0"]).await;
+    client.expect(&[&packet[..], &packet, b"\xd0\0"]).await;
+}
+
+#[tokio::test]
+async fn a_packet_that_is_larger_than_one_read_is_one_message() {
+    for path in PATHS {
+        let site = Site::start(path).await;
+        let (mut client, mut broker) = site.join(Version::V311).await;
+        for payload_bytes in [40_000, 200_000] {
+            let packet = publish(Version::V311, "a", &vec![b'x'; payload_bytes], 0, 0);
+            let packets = [packet, b"\xc0\0".to_vec()];
+            let stream = packets.concat();
+            tokio::join!(client.send(&stream), broker.expect(&packets));
+            tokio::join!(broker.send(&stream), client.expect(&packets));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_ping_inside_a_packet_is_answered_after_it() {
+    let site = Site::start((Transport::Ws, Transport::Tcp)).await;
+    let packet = publish(Version::V311, "a", &[b'x'; 100], 0, 0);
+    let (mut client, mut broker) = site.join(Version::V311).await;
+    broker.send(&packet[..50]).await;
+    client.expect_begun(&packet[..50]).await;
+    client.websocket().send(Message::Ping("a".into())).await.unwrap();
+    client.send(b"\xc0\0").await;
+    broker.expect(&[b"\xc0\0"]).await;
+    broker.send(&packet[50..]).await;
+    client.expect(&[packet]).await;
+    let pong = in_time("a pong", client.websocket().next()).await;
+    assert_eq!(pong.unwrap().unwrap(), Message::Pong("a".into()));
 }
 
 #[tokio::test]
@@ -276,27 +316,43 @@ async fn a_peer_that_does_not_read_takes_the_buffer_of_one_read_whatever_the_siz
 }
 
 #[tokio::test]
-async fn an_upgrade_keeps_the_position_in_a_packet_and_in_its_fixed_header() {
+async fn an_upgrade_inside_a_packet_or_its_fixed_header_keeps_it_one_message() {
     let mut site = Site::start((Transport::Ws, Transport::Ws)).await;
-    let mut halted = Vec::new();
+    let (mut in_header, mut in_body) = (Vec::new(), Vec::new());
     for version in [Version::V311, Version::V5] {
         // Its payload looks like packets, too.
         let packet = publish(version, "a", &b"\xc0\0".repeat(100), 0, 0);
         for cut in [1, 2, 3, packet.len() - 10] {
             let (mut client, mut broker) = site.join(version).await;
-            client.send(&packet[..cut]).await;
-            broker.expect(&[&packet[..cut]]).await;
-            broker.send(&packet[..cut]).await;
-            client.expect(&[&packet[..cut]]).await;
-            halted.push((client, broker, [packet[cut..].to_vec(), packet.clone(), packet.clone()]));
+            let begun = [b"\xc0\0", &packet[..cut]].concat();
+            client.send(&begun).await;
+            broker.expect(&[b"\xc0\0"]).await;
+            broker.send(&begun).await;
+            client.expect(&[b"\xc0\0"]).await;
+            let halted = if cut < 3 { &mut in_header } else { &mut in_body };
+            halted.push((client, broker, packet.clone(), cut));
         }
     }
-    site.upgrade().await;
-    for (mut client, mut broker, messages) in halted {
-        client.send(&messages.concat()).await;
-        broker.expect(&messages).await;
-        broker.send(&messages.concat()).await;
-        client.expect(&messages).await;
+    let new = RunningBinary::start_with_log(&site.file, &site.file.with_extension("new"));
+    let log = site.file.with_extension("log");
+    wait::until("connections have moved", || {
+        std::fs::read_to_string(&log).unwrap().contains("connections moved")
+    })
+    .await;
+    // A connection moves once the length of its packet is known.
+    for (client, broker, packet, cut) in &mut in_header {
+        client.send(&packet[*cut..5]).await;
+        broker.send(&packet[*cut..5]).await;
+        *cut = 5;
+    }
+    wait::until("the old process has ended", || site.running.ended().is_some()).await;
+    site.running = new;
+    for (mut client, mut broker, packet, cut) in in_header.into_iter().chain(in_body) {
+        let rest = [&packet[cut..], &packet].concat();
+        client.send(&rest).await;
+        broker.expect(&[&packet, &packet]).await;
+        broker.send(&rest).await;
+        client.expect(&[&packet, &packet]).await;
     }
 }
 

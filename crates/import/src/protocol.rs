@@ -11,6 +11,9 @@ pub(crate) const NO_IDLE_TIMEOUT: &str = "not needed for MQTT: TCP keepalive fin
 pub(crate) const ONE_PATH: &str =
     "other paths were served, too; write the clients' path into ws.path, or \"*\" for any";
 
+/// The TODO for a source whose health check sends a CONNECT without a login.
+pub(crate) const CHECK_WITHOUT_LOGIN: &str = "replaced by the TCP check, because a broker may block an address whose logins fail. To find a broker that hangs, write probe = \"mqtt\" with username and password_file in health";
+
 /// The comment for a port that also has other web traffic.
 pub(crate) const SHARED_PORT: &str = "has other web traffic, too: the former proxy has to keep this port and forward the WebSocket to tidegate on another one (docs/behind-a-balancer.md)";
 
@@ -173,7 +176,9 @@ pub(crate) fn guess(
     let has_port = |wanted: &[u16]| ports.iter().any(|port| wanted.contains(port));
     let passes_tls = !has_tls && !pool.settings.has("tls");
     let is_service = pool.names.iter().any(|name| name.starts_with("dns+srv://_mqtt."));
-    let probes_mqtt = pool.settings.get("health.probe") == Some(&"mqtt".into());
+    // The TCP check is only written out where it replaces an MQTT check without a login.
+    let probe = pool.settings.get("health.probe");
+    let probes_mqtt = ["mqtt", "tcp"].into_iter().any(|name| probe == Some(&name.into()));
     if is_service || has_port(&[1883]) {
         return (DraftProtocol::Mqtt, None);
     }

@@ -25,13 +25,11 @@ pub(crate) fn names_subprotocol(line: &Statement) -> bool {
     text.split_once("sec-websocket-protocol").is_some_and(|(_, value)| value.contains("mqtt"))
 }
 
-/// Sets the limits of the source, and explains which headers are lost. `request_bytes_max`: the
+/// Sets the limit of the source, and explains which headers are lost. `request_bytes_max`: the
 /// size of its buffers for a request.
 pub(crate) fn apply_defaults(listener: &mut DraftListener, request_bytes_max: u64) {
     let kibibytes = request_bytes_max.div_ceil(1024).clamp(1, 64);
     listener.settings.set("ws.headers_bytes_max", format!("{kibibytes}KiB"));
-    // The source does not look at messages, and this is the largest packet of MQTT.
-    listener.settings.set("ws.message_bytes_max", "256MiB");
     let text = "brokers got all of a client's headers, and now get those in ws.headers of the pool, so add any other that they read. X-Forwarded-For has the client's address, and no earlier entries";
     listener.notes.explain(listener.pos, "headers", text);
 }

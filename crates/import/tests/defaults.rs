@@ -119,21 +119,48 @@ fn a_websocket_may_have_requests_and_messages_as_large_as_before() {
     ] {
         let result = convert(&text);
         assert_eq!(value(&result, "headers_bytes_max").unwrap(), expected, "{text}");
-        assert_eq!(value(&result, "message_bytes_max").unwrap(), "256MiB");
+        assert_eq!(value(&result, "message_bytes_max"), None);
+    }
+}
+
+#[test]
+fn an_mqtt_check_is_only_kept_with_a_login_but_always_shows_the_protocol() {
+    let haproxy = |connect: &str| {
+        format!(
+            "listen m\n bind :5000\n option tcp-check\n tcp-check send-binary {connect}\n server a 10.0.0.1:5000 check\n"
+        )
+    };
+    let nginx = "stream { upstream u { zone u 64k; server 10.0.0.1:5000; } server { listen 5000; proxy_pass u; health_check mqtt; } }";
+    for (text, probe) in [
+        (haproxy("100d00044d5154540402003c000161"), "tcp"),
+        (haproxy("101000044d5154540482003c000161000175"), "mqtt"),
+        (nginx.to_owned(), "tcp"),
+    ] {
+        let result = convert(&text);
+        assert_eq!(value(&result, "probe").unwrap(), probe, "{text}");
+        assert_eq!(value(&result, "protocol"), None, "{text}");
     }
 }
 
 #[test]
 fn unwritten_defaults_become_settings() {
     let tcp = |line: &str| format!("listen m\n bind :5000\n server a 10.0.0.1:5000 {line}\n");
+    let secured = |words: &str| {
+        format!("listen m\n bind :8883 ssl crt a.pem {words}\n server a 10.0.0.1:1883\n")
+    };
     let stream = |line: &str| {
         format!(
             "stream {{ server {{ listen 8883 ssl; ssl_certificate a; ssl_certificate_key a; proxy_pass 10.0.0.1:1883; {line} }} }}"
         )
     };
     for (text, key, expected) in [
-        (haproxy_websocket("ssl crt a.pem", ""), "alpn", Some("")),
-        (haproxy_websocket("ssl crt a.pem alpn h2,http/1.1", ""), "alpn", Some("")),
+        (haproxy_websocket("ssl crt a.pem", ""), "alpn", None),
+        (haproxy_websocket("ssl crt a.pem alpn h2,http/1.1", ""), "alpn", None),
+        (secured(""), "alpn", None),
+        (secured("alpn mqtt"), "alpn", None),
+        (secured("alpn own"), "alpn", Some("own")),
+        (stream(""), "alpn", None),
+        (stream("ssl_alpn mqtt;"), "alpn", Some("mqtt")),
         (tcp(""), "idle_timeout", None),
         (tcp("\n timeout client 1m"), "idle_timeout", Some("1m")),
         (tcp(""), "timeout", Some("2s")),

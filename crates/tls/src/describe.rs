@@ -36,7 +36,7 @@ pub fn describe(error: &TlsError, hello: Option<&ClientHello>) -> Option<String>
             let names: Vec<_> = names.map(|name| format!("{name:?}")).collect();
             let names = names.join(", ");
             Some(format!(
-                "the client asks for {names} by ALPN, which is not in tls.alpn; add it there, or write [] to serve all"
+                "the client asks for {names} by ALPN, which is not in tls.alpn; add it there, or remove that key to serve all"
             ))
         }
         // Without a suite that needs them, most clients send no groups or signature algorithms, and

@@ -200,21 +200,26 @@ fn configs(
     trust: &ClientTrust,
     tickets: &SessionTickets,
 ) -> ServerConfigs {
-    ServerConfigs::new(&policy.provider, &trust.verifier, |provider, verifier| {
-        let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
-            .with_protocol_versions(&policy.versions)
-            .expect("the provider has suites for TLS 1.2 and 1.3")
-            .with_client_cert_verifier(verifier)
-            .with_cert_resolver(Arc::<Certificates>::clone(certificates));
-        config.alpn_protocols.clone_from(&policy.alpn);
-        config.ignore_client_order = policy.own_order;
-        // One ticket is enough to resume. rustls' default of two costs a write and 200 more bytes.
-        config.send_tls13_tickets = usize::from(tickets.keys.enabled());
-        config.ticketer = Arc::clone(&tickets.keys);
-        config.session_storage = Arc::clone(&tickets.sessions);
-        if let Some(bytes_max) = settings.record_bytes_max {
-            limit_records(&mut config, bytes_max);
-        }
-        config
-    })
+    ServerConfigs::new(
+        &policy.provider,
+        &trust.verifier,
+        settings.alpn_mismatch,
+        |provider, verifier| {
+            let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
+                .with_protocol_versions(&policy.versions)
+                .expect("the provider has suites for TLS 1.2 and 1.3")
+                .with_client_cert_verifier(verifier)
+                .with_cert_resolver(Arc::<Certificates>::clone(certificates));
+            config.alpn_protocols.clone_from(&policy.alpn);
+            config.ignore_client_order = policy.own_order;
+            // One ticket is enough to resume. rustls' default of two costs a write and 200 more bytes.
+            config.send_tls13_tickets = usize::from(tickets.keys.enabled());
+            config.ticketer = Arc::clone(&tickets.keys);
+            config.session_storage = Arc::clone(&tickets.sessions);
+            if let Some(bytes_max) = settings.record_bytes_max {
+                limit_records(&mut config, bytes_max);
+            }
+            config
+        },
+    )
 }

@@ -69,6 +69,7 @@ pub use store::{
 pub use subject::subject;
 pub use tickets::{inherit_local_secret, local_secret};
 pub use tidegate_wire::tls::info::TlsFacts;
+pub use tidegate_wire::tls::server_configs::AlpnMismatch;
 pub use tidegate_wire::tls::state::{OpenedRecords, TlsError, TlsState};
 pub use upstream::{BrokerNames, OutboundSettings, OutboundTls};
 

@@ -3,6 +3,7 @@
 use rustls::{CipherSuite, NamedGroup};
 use std::path::PathBuf;
 use tidegate_runtime::secret::Secret;
+use tidegate_wire::tls::server_configs::AlpnMismatch;
 
 /// `listeners.tls`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,10 +24,11 @@ pub struct ServerSettings {
     /// `groups`: key exchange groups; empty (default): all. The client decides between common
     /// ones.
     pub groups: Vec<NamedGroup>,
-    /// `alpn`: supported protocols, default `["mqtt"]` with `protocol = "mqtt"` and none with
-    /// `"tcp"`. A client without ALPN is accepted; one that offers only other protocols is
-    /// refused, as RFC 7301 §3.2 demands. An empty list accepts all.
+    /// `alpn`: the protocols that are confirmed, default `["mqtt"]` with `protocol = "mqtt"` and
+    /// none with `"tcp"`. A client without ALPN is accepted, and an empty list accepts all.
     pub alpn: Vec<String>,
+    /// Only a listener that sets `alpn` refuses the clients that offer none of its protocols.
+    pub alpn_mismatch: AlpnMismatch,
     /// `record_size_max`: most plaintext in one record to a client, 512 B to 16 KiB; default 16
     /// KiB.
     pub record_bytes_max: Option<usize>,
@@ -57,6 +59,7 @@ impl ServerSettings {
             ciphers: Vec::new(),
             groups: Vec::new(),
             alpn: Vec::new(),
+            alpn_mismatch: AlpnMismatch::Serve,
             record_bytes_max: None,
             legacy_pool: None,
             tickets: TicketKeys::Off,

@@ -3,8 +3,8 @@
 use super::der::{self, SEQUENCE, SET};
 use super::files::facts::CertificateFacts;
 use super::{
-    CipherOrder, ClientAuth, ClientSettings, CrlExpired, MinVersion, OnRevoked, PairSettings,
-    ServerSettings, TicketKeys, TlsFiles,
+    AlpnMismatch, CipherOrder, ClientAuth, ClientSettings, CrlExpired, MinVersion, OnRevoked,
+    PairSettings, ServerSettings, TicketKeys, TlsFiles,
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -346,6 +346,7 @@ pub(super) fn settings() -> ServerSettings {
         ciphers: Vec::new(),
         groups: Vec::new(),
         alpn: vec!["mqtt".into()],
+        alpn_mismatch: AlpnMismatch::Refuse,
         legacy_pool: None,
         record_bytes_max: None,
         tickets: TicketKeys::Local,

@@ -39,8 +39,6 @@ const KEY_SHARE: u16 = 51;
 /// P-256, P-384, P-521, X25519 and X25519MLKEM768.
 const KNOWN_GROUPS: [u16; 5] = [23, 24, 25, 29, 0x11ec];
 
-const ALPN_BYTES_MAX: usize = 128;
-
 /// Result of decoding the bytes received so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodedHello {
@@ -88,8 +86,7 @@ pub struct ClientHello {
     pub key_shares: Groups,
     /// One bit for each of the cipher suites that tidegate supports; see [`Self::offers`].
     pub supported_suites: u16,
-    /// The ALPN protocols that the client offers (RFC 7301 §3.1), each after its length. Cut after
-    /// 128 bytes.
+    /// The ALPN protocols that the client offers (RFC 7301 §3.1), each after its length.
     pub alpn: Vec<u8>,
 }
 
@@ -110,7 +107,7 @@ impl ClientHello {
         self.extension_types.contains(&PRE_SHARED_KEY)
     }
 
-    /// The first ALPN protocols that the client offers.
+    /// The ALPN protocols that the client offers.
     pub fn protocols(&self) -> impl Iterator<Item = &[u8]> {
         let mut names = Reader::new(&self.alpn);
         std::iter::from_fn(move || {
@@ -330,7 +327,7 @@ fn read_message(message: &[u8], wire: &[u8]) -> Option<ClientHello> {
                 hello.server_name = host_name(body).map(<[u8]>::to_vec);
                 named_at = Some(at);
             }
-            ALPN => hello.alpn = offered(body).unwrap_or_default().to_vec(),
+            ALPN => hello.alpn = Reader::new(body).prefixed().unwrap_or_default().to_vec(),
             MAX_FRAGMENT_LENGTH => hello.fragment_bytes_max = fragment_bytes_max(body),
             SUPPORTED_GROUPS => hello.groups = groups(body).collect(),
             PSK_MODES => {
@@ -366,11 +363,6 @@ const fn suite_bit(suite: &[u8]) -> u16 {
         [0xcc, 0xa9] => 1 << 8,
         _ => 0,
     }
-}
-
-fn offered(body: &[u8]) -> Option<&[u8]> {
-    let names = Reader::new(body).prefixed()?;
-    names.get(..names.len().min(ALPN_BYTES_MAX))
 }
 
 /// RFC 6066 §3: a list of names. Its only defined type is `host_name` (0).

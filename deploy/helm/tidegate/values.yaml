@@ -31,7 +31,8 @@ brokers:
   discover: ""
   # off, v1, v2. EMQX needs the same setting: listeners.tcp.default.proxy_protocol = true. "" is v2, but off with name.
   proxyProtocol: ""
-  # tcp, mqtt, http. "" is http, which asks EMQX's API, but mqtt with name.
+  # tcp, mqtt, http. "" is http, which asks EMQX's API. With name, "" is tcp, or mqtt if settings.pools.emqx.health has a username.
+  # Give mqtt that login, because a broker may block an address whose logins fail.
   probe: ""
   # Maximum number of connections per broker, for the whole tier. Set it below max_connections of the broker's listener. 0: no limit.
   maxConnections: 0

@@ -5,7 +5,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use std::sync::Arc;
 use tidegate_wire::client_hello::ClientHello;
-use tidegate_wire::tls::server_configs::ServerConfigs;
+use tidegate_wire::tls::server_configs::{AlpnMismatch, ServerConfigs};
 use tidegate_wire::tls::state::{TlsError, TlsState};
 
 /// The equivalent of `tls::Store`, without files.
@@ -18,7 +18,7 @@ impl Listener {
         verifier: Arc<dyn ClientCertVerifier>,
         assemble: impl Fn(CryptoProvider, Arc<dyn ClientCertVerifier>) -> ServerConfig,
     ) -> Self {
-        Self(ServerConfigs::new(&provider, &verifier, assemble))
+        Self(ServerConfigs::new(&provider, &verifier, AlpnMismatch::Serve, assemble))
     }
 
     /// As `tls::Store::begin`.

@@ -13,7 +13,7 @@ instance.workers = 1
 [[listeners]]
 bind = "$host:8883"
 protocol = "tcp"
-tls = { cert = "listener.pem", key = "listener.key", alpn = [] }
+tls = { cert = "listener.pem", key = "listener.key" }
 [pools.brokers]
 endpoints = ["127.0.0.21:1883"]
 """

@@ -126,9 +126,8 @@ class TestCluster:
         self.run_printed("start broker-1")
         assert_brokers_up(3, self.token)
 
-    def test_a_broker_that_hangs_gets_no_new_clients(self, devices):
+    def test_new_clients_get_in_while_a_broker_hangs(self, devices):
         self.run_printed(" pause broker-2")
-        assert_brokers_up(2, self.token)
         with connected(PORTS):
             self.run_printed("unpause broker-2")
         assert_all_reach_all(devices)

@@ -44,11 +44,6 @@ def _keeps_small_records_of_former_session(result: Result) -> bool:
     return has_asked and result.outcomes[Setup.DEFAULT].device_error == "dialogue: internal error"
 
 
-def _is_refused_for_alpn(result: Result) -> bool:
-    offered = result.combination.settings.alpn or ("mqtt",)
-    return "mqtt" not in offered and "by ALPN" in result.outcomes[Setup.DEFAULT].logged_reason
-
-
 def _has_unsupported_certificate(result: Result) -> bool:
     return result.combination.settings.certificate in ("marked-as-ca", "signed-with-sha224", "signed-with-pss-longest-salt", "rsa-pss-key")
 
@@ -70,10 +65,6 @@ EXCEPTIONS = (
     KnownException(
         "rustls cannot confirm max_fragment_length. OpenSSL keeps the small buffer of a session with HAProxy, and fails at a large message",
         _keeps_small_records_of_former_session,
-    ),
-    KnownException(
-        "the default of tls.alpn is released, and refuses a client that asks only for another protocol",
-        _is_refused_for_alpn,
     ),
     KnownException(
         "webpki refuses a CA's certificate for a client, and has no algorithm for SHA-224, RSA-PSS keys and other salts",

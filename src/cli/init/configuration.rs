@@ -8,18 +8,9 @@ use super::host::{self, BrokerAddress, HostAddress};
 use super::plan::{PlannedInstance, PortUse, TierPlan};
 use tidegate_import::{EmbeddedText, EmqxCheck, EmqxPool, SHARED_HOST};
 
-/// The end of a pool of brokers of which nothing is known. Its probe is the one that notices a
-/// broker that hangs.
-/// - All brokers have MQTT 3.1.1. One without 5.0 would count as down.
-/// - With `flapping_detect`, EMQX bans a client id after 15 connects in a minute.
-/// - `RabbitMQ` refuses a login only after 3 s.
-/// - Probes are rarer and longer than by default, so two failures are enough.
-const ANY_BROKER: &str = r#"health.probe = "mqtt" # a refused login counts as up; if brokers log it, or limit failed logins and would block this host, set health.username and health.password_file
-health.version = 4
-health.interval = "5s"
-health.timeout = "4s"
-health.fall = 2
-"#;
+/// The end of a pool of brokers of which nothing is known. It keeps the TCP check: a broker may count
+/// an MQTT check without an account as a failed login, and block the instance's address.
+const ANY_BROKER: &str = "# The health check opens a TCP connection. docs/health-checks.md shows how to find a broker that hangs.\n";
 
 /// The end of a pool of EMQX nodes. Each paragraph of comments works by itself when its settings
 /// are uncommented.

@@ -178,7 +178,8 @@ fn probe(table: &ConfigTable<'_>, instance_name: &str) -> (Probe, MqttLogin) {
         "probe",
         word(&PROBES).unless_wrong(ProbeKind::Tcp),
         "Type of health check. \"tcp\": the broker must accept a connection, which even a hung broker does. \"mqtt\": it must answer a \
-         CONNECT. \"http\": it must answer a GET request. Use that for EMQX, because no other type keeps clients away from a starting EMQX (docs/emqx.md).",
+         CONNECT; set username and password_file with it, because a broker may block an address whose logins fail. \
+         \"http\": it must answer a GET request. Use that for EMQX, because no other type keeps clients away from a starting EMQX (docs/emqx.md).",
     );
     // Both are read for every probe, so that a key of another probe is known and named as such.
     let http = http(&ProbeKeys { table, owner: ProbeKind::Http, kind });

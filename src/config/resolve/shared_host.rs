@@ -16,7 +16,7 @@ pub(super) fn check(table: &ConfigTable<'_>, source: &Source, probe: &Probe) {
         brokers(source).find(|(host, own)| *ports.entry(host.clone()).or_insert(*own) != *own);
     if let Some((host, _)) = shared {
         let message = format_args!(
-            "port {port} of {host} decides about several brokers, so all of them get no clients when one stops; give each broker an address of its own, or write probe = \"mqtt\""
+            "port {port} of {host} decides about several brokers, so all of them get no clients when one stops; give each broker an address of its own, or write probe = \"tcp\""
         );
         table.warning("health", message);
     }
@@ -36,7 +36,7 @@ pub(super) fn check_fallbacks<'p>(
         .find(|(host, other)| ports.get(host).is_some_and(|own| own != other));
     if let Some((host, _)) = shared {
         let message = format_args!(
-            "port {port} of {host} also decides about a broker of the fallback, so both get no clients when one stops; give each broker an address of its own, or write probe = \"mqtt\""
+            "port {port} of {host} also decides about a broker of the fallback, so both get no clients when one stops; give each broker an address of its own, or write probe = \"tcp\""
         );
         context.warning_at(&format!("pools.{}.health", pool.pool.name), message);
     }

@@ -16,8 +16,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tidegate_relay::listener::ListenerProtocol;
 use tidegate_tls::{
-    self as tls, CipherOrder, ClientAuth, ClientSettings, CrlExpired, CrlMissing, GROUPS,
-    MinVersion, OnRevoked, PairSettings, ServerSettings, Store, TicketKeys, TlsFinding, TlsReport,
+    self as tls, AlpnMismatch, CipherOrder, ClientAuth, ClientSettings, CrlExpired, CrlMissing,
+    GROUPS, MinVersion, OnRevoked, PairSettings, ServerSettings, Store, TicketKeys, TlsFinding,
+    TlsReport,
 };
 
 /// Longest protocol name of ALPN (RFC 7301 §3.1).
@@ -59,12 +60,12 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
     let alpn = table.key(
         "alpn",
         list(ValueType::custom(TEXT, alpn)).option("[\"mqtt\"]"),
-        "Protocols for ALPN. A client that offers only others is refused with the alert no_application_protocol; a client without ALPN is \
-         accepted. [] accepts all clients, which is needed for devices that offer a cloud's own protocol. Default: [\"mqtt\"], or \
-         [\"http/1.1\"] with protocol = \"mqtt-ws\", or [] with \"tcp\".",
+        "Protocols for ALPN, if a client that offers only others is to be refused. A client without ALPN is accepted. [] confirms no \
+         protocol, and accepts all clients. Default: all clients are accepted, and \"mqtt\" is confirmed to those that offer it. With \
+         protocol = \"mqtt-ws\", that is \"http/1.1\", and with \"tcp\", none.",
     );
+    let alpn_mismatch = if alpn.is_some() { AlpnMismatch::Refuse } else { AlpnMismatch::Serve };
     let alpn = alpn.unwrap_or_else(|| default_alpn(protocol));
-    table.show("alpn", &alpn);
     let has_pair = own.is_some() || !more.is_empty() || cert_dir.is_some();
     let group = |value: &ConfigValue<'_>| word(&GROUPS).parse(value);
     let group = ValueType::shown(word(&GROUPS).form, group, |group| format!("{group:?}"));
@@ -85,6 +86,7 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
              Default: all.",
         ),
         alpn,
+        alpn_mismatch,
         record_bytes_max: table.key(
             "record_size_max",
             size(512..=16 * 1024).option("\"4KiB\""),
@@ -342,7 +344,7 @@ pub(super) fn record_findings(table: &ConfigTable<'_>, report: &TlsReport) {
     }
 }
 
-/// `tcp` may carry any protocol, so no client is refused for its ALPN.
+/// `tcp` may carry any protocol, so none is confirmed.
 fn default_alpn(protocol: ListenerProtocol) -> Vec<String> {
     match protocol {
         ListenerProtocol::Mqtt => vec!["mqtt".to_owned()],

@@ -59,8 +59,9 @@ fn rules(table: &ConfigTable<'_>) -> WebSocketSettings {
     );
     let message_bytes_max = table.key(
         "message_bytes_max",
-        size(1024..=256 << 20).or(default.message_bytes_max),
-        "Maximum size of a client's WebSocket message, over all of its frames. Most clients send each MQTT packet in a message of its own.",
+        size(1024..=256 << 20).option("\"8MiB\""),
+        "Maximum size of a client's WebSocket message, over all of its frames. Most clients send each MQTT packet in a message of its own. \
+         Default: no limit, because messages are streamed and take no memory.",
     );
     let rules = UpgradeRules {
         path: table.key(

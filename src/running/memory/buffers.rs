@@ -41,12 +41,25 @@ impl BufferWatch {
         self.budget.pressure().reading_due().await;
     }
 
+    /// Makes a reading with `read`, bounds the buffers of the process by it, and adds them to it.
+    pub(super) fn measure(&self, read: impl FnOnce() -> Option<MemoryUse>) -> Option<MemoryUse> {
+        // Taken first: what is buffered during the reading may be missing from it, and must not
+        // raise the bound.
+        let before = self.budget.held() as u64;
+        let reading = read();
+        let max = reading.and_then(|memory| memory.own_buffers_max(before).try_into().ok());
+        self.budget.set_memory_max(max.unwrap_or(BufferBudget::UNLIMITED));
+        let own = self.budget.held() as u64;
+        reading.map(|memory| MemoryUse { buffers: memory.buffers + own, ..memory })
+    }
+
+    /// `reading` is a result of [`Self::measure`].
     pub(super) async fn act_on(
         &mut self,
         reading: Option<MemoryUse>,
         read_again: impl Fn() -> Option<MemoryUse>,
     ) {
-        let Some(memory) = self.with_own_buffers(reading) else {
+        let Some(memory) = reading else {
             self.is_tight = false;
             return self.budget.pressure().set(false, false, 0);
         };
@@ -65,7 +78,7 @@ impl BufferWatch {
     /// Closes the largest holders, and returns their number. Readings go on meanwhile, because the
     /// workers close others by them.
     async fn search(&self, read: impl Fn() -> Option<MemoryUse>) -> usize {
-        let read = || self.with_own_buffers(read()).inspect(|memory| self.publish(*memory));
+        let read = || self.measure(&read).inspect(|memory| self.publish(*memory));
         let mut closing = std::pin::pin!(self.workers.close_largest_holders(&read));
         loop {
             let closed = tokio::select! {
@@ -85,11 +98,6 @@ impl BufferWatch {
             memory.excess() > 0,
             memory.bytes_until_reading(),
         );
-    }
-
-    fn with_own_buffers(&self, reading: Option<MemoryUse>) -> Option<MemoryUse> {
-        let own = self.budget.held() as u64;
-        reading.map(|memory| MemoryUse { buffers: memory.buffers + own, ..memory })
     }
 
     fn log_changes(&mut self, memory: MemoryUse) {

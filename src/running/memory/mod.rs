@@ -75,11 +75,14 @@ impl Memory {
         let mut pace = ReadingPace { interval: POLL_INTERVAL, clients: 0 };
         loop {
             let configured = active_config.borrow_and_update().config.limits.memory;
-            let interval = self.check(configured, &connection_limit, read_text);
+            let mut interval = POLL_INTERVAL;
+            let reading = buffers.measure(|| {
+                interval = self.check(configured, &connection_limit, read_text);
+                *self.reading.lock()
+            });
             let have_clients_come = connection_limit.clients_until_reading() != pace.clients;
             pace = self.pace(interval, have_clients_come);
             connection_limit.set_clients_until_reading(pace.clients);
-            let reading = *self.reading.lock();
             let read_again = || {
                 self.check(configured, &connection_limit, read_text);
                 *self.reading.lock()

@@ -5,6 +5,7 @@ use super::keywords::{self, CHECK_OPTIONS};
 use super::parameters::Parameters;
 use crate::ledger::{Line, WordLedger, is_listed};
 use crate::note::{NoteLevel, SourcePos};
+use crate::protocol::CHECK_WITHOUT_LOGIN;
 use crate::time;
 use crate::value::TomlTable;
 use tidegate_wire::mqtt::Version;
@@ -41,7 +42,7 @@ pub(super) fn probe(ledger: &WordLedger<'_>, section: SourcePos) -> TomlTable {
     let mut health = TomlTable::default();
     match option.map(|line| (line, line.value())) {
         Some((line, "httpchk")) => http(&mut health, line, &rules("http-check")),
-        Some((_, "tcp-check")) => tcp(&mut health, &rules("tcp-check")),
+        Some((line, "tcp-check")) => tcp(&mut health, line, &rules("tcp-check")),
         Some((line, name)) => {
             line.todo(name, "no check of an MQTT broker: they are probed by a TCP connection");
         }
@@ -118,9 +119,10 @@ impl CheckTimeouts {
     /// has connected.
     fn of_probe(self, health: &TomlTable, interval_ms: u64) -> String {
         let connect_ms = self.connect_ms.unwrap_or(interval_ms).min(interval_ms);
+        let has_response = health.get("probe").is_some_and(|probe| *probe != "tcp".into());
         let whole_ms = match self.response_ms {
             None => interval_ms,
-            Some(response_ms) if health.has("probe") => connect_ms.saturating_add(response_ms),
+            Some(response_ms) if has_response => connect_ms.saturating_add(response_ms),
             // A TCP probe waits for no response.
             Some(_) => connect_ms,
         };
@@ -189,7 +191,7 @@ fn http(health: &mut TomlTable, option: &Line<'_>, rules: &[&Line<'_>]) {
 }
 
 /// `tcp-check`: a connection, or `send-binary` with a CONNECT.
-fn tcp(health: &mut TomlTable, rules: &[&Line<'_>]) {
+fn tcp(health: &mut TomlTable, option: &Line<'_>, rules: &[&Line<'_>]) {
     let sent = rules.iter().filter(|line| line.word(1) == "send-binary");
     let digits: Vec<u8> = sent
         .flat_map(|line| line.word(2).chars())
@@ -206,10 +208,14 @@ fn tcp(health: &mut TomlTable, rules: &[&Line<'_>]) {
             "connect" => line.todo("tcp-check connect", "probes go to the address and port of the broker itself"),
             "comment" => line.carry_all(),
             "send-binary" | "expect" if connect.is_some() => line.carry_all(),
-            _ => line.todo("tcp-check", "not a CONNECT of MQTT: brokers are probed by a TCP connection; health.probe = \"mqtt\" sends a CONNECT"),
+            _ => line.todo("tcp-check", "not a CONNECT of MQTT: brokers are probed by a TCP connection; health.probe = \"mqtt\" with health.username logs in"),
         }
     }
     let Some(connect) = connect else { return };
+    if connect.username.is_none_or(<[u8]>::is_empty) {
+        health.set("probe", "tcp");
+        return option.note(NoteLevel::Todo, "tcp-check", CHECK_WITHOUT_LOGIN);
+    }
     health.set("probe", "mqtt");
     if connect.version != Version::V5 {
         health.set("version", 4);

@@ -10,7 +10,7 @@ use crate::ledger::{Difference, Line, WordLedger, is_listed};
 use crate::model::{DraftListener, DraftProtocol};
 use crate::note::NoteLevel;
 use crate::sources::{FileAccess, read_list};
-use crate::value::{TomlTable, TomlValue};
+use crate::value::TomlTable;
 
 /// From the oldest, each with the name that `no-` and `force-` use.
 const VERSIONS: [(&str, &str); 5] = [
@@ -120,16 +120,13 @@ pub(super) fn set_alpn(parameters: &Parameters<'_>, listener: &mut DraftListener
         // The dashboard's listener takes over no `alpn`: HAProxy translated HTTP/2 for the brokers,
         // and tidegate only forwards bytes.
         _ if listener.is_dashboard => {}
-        (None, DraftProtocol::Tcp | DraftProtocol::Passthrough) => {}
-        // An empty list accepts any client. tidegate's default would refuse clients that only offer
-        // another protocol, which HAProxy serves. Without ALPN, browsers use HTTP/1.1, which
-        // WebSocket needs.
-        (None, DraftProtocol::Mqtt) | (_, DraftProtocol::MqttWs) => {
-            listener.settings.set("tls.alpn", Vec::<TomlValue>::new());
-        }
+        // Like HAProxy, tidegate by default serves clients that only offer other protocols. It
+        // confirms HTTP/1.1, which WebSocket needs, or MQTT.
+        (None, _) | (_, DraftProtocol::MqttWs) => {}
+        (Some(alpn), DraftProtocol::Mqtt) if alpn.value == "mqtt" => {}
         (Some(alpn), _) => {
             listener.settings.set("tls.alpn", alpn.value.split(',').collect::<Vec<_>>());
-            let text = "HAProxy also served clients that offer only other protocols; tidegate refuses them, unless alpn = []";
+            let text = "HAProxy also served clients that offer only other protocols; tidegate refuses them, unless you remove alpn";
             alpn.report(NoteLevel::Explains, text);
         }
     }

@@ -118,12 +118,10 @@ pub(super) fn socket(
     line.value();
     if scope::parameter(line, "ssl").is_some() | scope::is_on(ledger, "ssl") {
         let mut tls = tls::settings(line, ledger, definitions, config.sources.files());
-        // A WebSocket listener keeps its default ALPN, HTTP/1.1. Other listeners get the list of
-        // NGINX or an empty one, because the default for MQTT would refuse clients that only offer
-        // another protocol.
+        // With `ssl_alpn`, NGINX refuses the clients that only offer other protocols, too.
         if listener.protocol != DraftProtocol::MqttWs {
             let alpn = ledger.last("ssl_alpn").inspect(|line| line.carry_all());
-            tls.set("alpn", alpn.map(|line| line.from(1).to_vec()).unwrap_or_default());
+            tls.set_some("alpn", alpn.map(|line| line.from(1).to_vec()));
         }
         listener.settings.set("tls", tls);
         if scope::flag(ledger, "ssl_session_tickets") == Some(false) {

@@ -6,6 +6,7 @@ use crate::differences::{ATTEMPTS, BROKER_TLS, ONLY_IPV6, OTHER_HASH, SLOW_START
 use crate::ledger::{Line, Statement, WordLedger, is_listed};
 use crate::model::{DraftConfig, DraftEndpoint, DraftPool};
 use crate::note::{LeftOutLines, NoteLevel, SourcePos};
+use crate::protocol::CHECK_WITHOUT_LOGIN;
 use crate::resolver::DraftResolver;
 use crate::time;
 use crate::value::TomlTable;
@@ -314,7 +315,8 @@ BROKER_TLS), ("proxy_ssl_alpn", NoteLevel::Todo, "has no counterpart; if the bro
 fn health(settings: &mut TomlTable, check: &Line<'_>) {
     let parameter = |name| scope::parameter(check, name);
     if parameter("mqtt").is_some() {
-        settings.set("health.probe", "mqtt");
+        settings.set("health.probe", "tcp");
+        check.note(NoteLevel::Todo, "health_check mqtt", CHECK_WITHOUT_LOGIN);
     }
     settings.set_time("health.interval", parameter("interval").and_then(time::nginx));
     for (name, key) in [("passes", "health.rise"), ("fails", "health.fall")] {

@@ -160,8 +160,8 @@ pub struct LimitSettings {
     /// default 1.
     pub handshakes_max: u32,
     /// `buffers_max`: bytes buffered for peers that do not read them, over all connections, 64 KiB
-    /// to 64 GiB, default 256MiB.
-    pub buffers_max: usize,
+    /// to 64 GiB. By default, only `memory` bounds them.
+    pub buffers_max: Option<usize>,
     /// `memory`: above it no new clients are accepted, default 80 %.
     pub memory: MemoryMax,
 }
@@ -188,7 +188,7 @@ impl Default for LimitSettings {
         Self {
             max_connections: 0,
             handshakes_max: 1,
-            buffers_max: 256 << 20,
+            buffers_max: None,
             memory: MemoryMax::Percent(80),
         }
     }

@@ -1,8 +1,8 @@
 //! Limits what is buffered for slow peers, and knows which connections have been slow for longest.
 //!
-//! One connection buffers at most one read per side, or one of the few pipes. `buffers_max` limits
-//! the sum over thousands of them: above it, the connections whose peers have not read anything for
-//! longest are closed.
+//! One connection buffers at most one read per side, or one of the few pipes. The sum over
+//! thousands of them is bounded by what `limits.memory` leaves, and by `buffers_max` if that is set.
+//! Above either, the connections whose peers have not read anything for longest are closed.
 
 use super::memory_pressure::MemoryPressure;
 use std::collections::BTreeMap;
@@ -20,20 +20,30 @@ const PIPES_MAX: usize = 64;
 
 const WORKER_PIPES_MAX: usize = 16;
 
+/// Without `buffers_max`, pipes and large reads get their parts of this. Both only save CPU time, and
+/// must not take the memory that a whole fleet of slow clients needs.
+const BULK_BUDGET_BYTES: usize = 256 << 20;
+
 /// What all workers of an instance buffer for slow peers.
 #[derive(Debug)]
 pub struct BufferBudget {
     max: AtomicUsize,
+    /// What `limits.memory` leaves for these buffers, by the last reading of the memory.
+    memory_max: AtomicUsize,
     workers: usize,
     held: AtomicUsize,
     pressure: Arc<MemoryPressure>,
 }
 
 impl BufferBudget {
+    /// The limit that stands for a missing `limits.buffers_max`.
+    pub const UNLIMITED: usize = usize::MAX;
+
     /// `max`: `limits.buffers_max` in bytes, for all `workers` together.
     pub fn new(max: usize, workers: usize) -> Self {
         Self {
             max: AtomicUsize::new(max),
+            memory_max: AtomicUsize::new(Self::UNLIMITED),
             workers: workers.max(1),
             held: AtomicUsize::new(0),
             pressure: Arc::default(),
@@ -64,10 +74,15 @@ impl BufferBudget {
         self.max.store(max, Relaxed);
     }
 
+    /// Sets the bound that follows from a reading of the memory.
+    pub fn set_memory_max(&self, max: usize) {
+        self.memory_max.store(max, Relaxed);
+    }
+
     /// How many pipes a worker may lend. None while half of the limit is in use, because a pipe
     /// buffers much for a slow peer.
     pub(crate) fn pipes(&self) -> usize {
-        if self.held() + PIPE_CAPACITY > self.max() / 2 {
+        if self.held() + PIPE_CAPACITY > self.bulk_budget() / 2 {
             return 0;
         }
         (PIPES_MAX / self.workers).clamp(1, WORKER_PIPES_MAX)
@@ -77,7 +92,14 @@ impl BufferBudget {
     /// room for, and the rest is then up to four times the usual one. Such rests must not fill
     /// much of the limit, or slow clients would be shed sooner.
     pub(crate) fn allows_large_reads(&self) -> bool {
-        self.held() < self.max() / 16
+        self.held() < self.bulk_budget() / 16
+    }
+
+    fn bulk_budget(&self) -> usize {
+        match self.max() {
+            Self::UNLIMITED => BULK_BUDGET_BYTES,
+            max => max,
+        }
     }
 
     /// Replaces one connection's buffered bytes in the total. It is one atomic step, so that other
@@ -194,14 +216,18 @@ impl SlowQueue {
         keys
     }
 
-    /// If the instance exceeds `buffers_max` and this worker its share, removes the connection that
-    /// has been slow for longest. Its bytes no longer count, because it will be closed.
+    /// If the instance exceeds a bound and this worker its share, removes the connection that has
+    /// been slow for longest. Its bytes no longer count, because it will be closed.
     pub(crate) fn pop_over_budget(&mut self) -> Option<u32> {
-        let (max, workers) = (self.budget.max(), self.budget.workers);
-        if self.budget.held() <= max || self.own <= max / workers {
+        let memory_max = self.budget.memory_max.load(Relaxed);
+        let max = self.budget.max().min(memory_max);
+        if self.budget.held() <= max || self.own <= max / self.budget.workers {
             return None;
         }
         let (_, (key, bytes)) = self.queue.pop_first()?;
+        if max == memory_max {
+            self.budget.pressure.count_close();
+        }
         self.budget.change(bytes, 0);
         self.own -= bytes as usize;
         Some(key)
@@ -277,6 +303,30 @@ mod tests {
             slow.charge(key, &mut BufferCharge::default(), buffered(128 << 10, 1), 0);
         }
         assert!(!budget.allows_large_reads());
+    }
+
+    #[test]
+    fn without_a_limit_nobody_is_shed_but_pipes_and_large_reads_still_end() {
+        let (budget, mut slow) = fixture(BufferBudget::UNLIMITED, 1);
+        assert!(budget.allows_large_reads() && budget.pipes() > 0);
+        for key in 0..100_000 {
+            slow.charge(key, &mut BufferCharge::default(), buffered(32 << 10, 1), 0);
+        }
+        assert_eq!(slow.pop_over_budget(), None);
+        assert_eq!((budget.allows_large_reads(), budget.pipes()), (false, 0));
+    }
+
+    #[test]
+    fn the_bound_of_the_memory_sheds_without_another_reading_and_is_named_as_the_cause() {
+        for (max, closes_for_memory) in [(BufferBudget::UNLIMITED, 1), (90, 0)] {
+            let (budget, mut slow) = fixture(max, 1);
+            budget.set_memory_max(100);
+            for key in 0..3 {
+                slow.charge(key, &mut BufferCharge::default(), buffered(40, 40), 0);
+            }
+            assert_eq!([slow.pop_over_budget(), slow.pop_over_budget()], [Some(0), None]);
+            assert_eq!(budget.pressure().take_closes(), closes_for_memory);
+        }
     }
 
     #[test]

@@ -180,8 +180,8 @@ pub struct WebSocketSettings {
     /// KiB, default 8KiB.
     pub headers_bytes_max: usize,
     /// `message_bytes_max`: size of a client's message over all of its frames; 1 KiB to 256 MiB,
-    /// default 8MiB.
-    pub message_bytes_max: u64,
+    /// default none.
+    pub message_bytes_max: Option<u64>,
     /// `ping_interval`: send a ping after this long without traffic, and close the client if it
     /// has not answered by the next one; 1s to 1h, default never.
     pub ping_interval: Option<Duration>,
@@ -202,9 +202,13 @@ pub struct ForwardedSettings {
 impl Default for WebSocketSettings {
     fn default() -> Self {
         Self {
-            rules: UpgradeRules { path: "/mqtt".into(), origins: Vec::new(), health_path: None },
+            rules: UpgradeRules {
+                path: UpgradeRules::ANY_PATH.into(),
+                origins: Vec::new(),
+                health_path: None,
+            },
             headers_bytes_max: 8 * 1024,
-            message_bytes_max: 8 * 1024 * 1024,
+            message_bytes_max: None,
             ping_interval: None,
             forwarded: None,
         }

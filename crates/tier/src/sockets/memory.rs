@@ -5,6 +5,9 @@
 //! slow receivers get small buffers ([`super::buffers`]), and at the limit the connections that
 //! hold most are closed. Both depend on the buffers, so that an instance that is full of idle
 //! clients takes neither.
+//!
+//! Both steps wait for a reading of the memory, which a busy host delays. So each reading also gives
+//! the process's own buffers a bound, which the workers keep by themselves.
 
 use std::cmp::Reverse;
 
@@ -52,6 +55,17 @@ impl MemoryUse {
     pub fn excess(self) -> u64 {
         let excess = self.used.saturating_sub(self.max).min(self.buffers);
         if excess > self.margin() { excess } else { 0 }
+    }
+
+    /// How large the process's own buffers may become until the next reading. They had `own` bytes
+    /// at this one.
+    ///
+    /// The bound lies beyond the margin, because a search chooses better whom to close. It is never
+    /// below `own`: the allocator returns freed memory only later, so all would be closed.
+    pub fn own_buffers_max(self, own: u64) -> u64 {
+        let allowance = self.margin() + self.margin() / 2;
+        let room = (self.max + allowance).saturating_sub(self.used);
+        (own + room).max(allowance)
     }
 
     /// How much may be forwarded until the next reading.
@@ -120,6 +134,21 @@ mod tests {
         }
         assert!(MemoryUse { used: 230, buffers: 30, max: 800, fatal: 1000 }.is_tight(true));
         assert_eq!(MemoryUse { used: 980, buffers: 500, max: 950, fatal: 1000 }.excess(), 30);
+    }
+
+    #[test]
+    fn own_buffers_may_fill_the_room_that_is_left_and_stop_short_of_the_kernels_limit() {
+        for (used, own, max, expected) in [
+            (100, 0, 800, 775),
+            (700, 600, 800, 775),
+            (900, 600, 800, 600),
+            // Full of idle clients, which still get their messages.
+            (900, 0, 800, 75),
+            (900, 600, 960, 690),
+        ] {
+            let memory = MemoryUse { used, buffers: own, max, fatal: 1000 };
+            assert_eq!(memory.own_buffers_max(own), expected, "{memory:?}");
+        }
     }
 
     #[test]

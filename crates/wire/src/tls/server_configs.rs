@@ -22,6 +22,17 @@ pub struct ServerConfigs {
     /// error.
     all_groups: ConfigPair,
     has_tls13: bool,
+    alpn_mismatch: AlpnMismatch,
+}
+
+/// What happens to a client that offers protocols by ALPN, but none of the listener's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AlpnMismatch {
+    /// The handshake goes on without ALPN, as in HAProxy. Devices often offer the protocol of the
+    /// cloud that they were built for.
+    Serve,
+    /// The client gets the alert `no_application_protocol` (RFC 7301 §3.2).
+    Refuse,
 }
 
 #[derive(Debug)]
@@ -37,6 +48,7 @@ impl ServerConfigs {
     pub fn new(
         provider: &CryptoProvider,
         verifier: &Arc<dyn ClientCertVerifier>,
+        alpn_mismatch: AlpnMismatch,
         assemble: impl Fn(CryptoProvider, Arc<dyn ClientCertVerifier>) -> ServerConfig,
     ) -> Self {
         let restoring_provider = rewritten_sni::accept_invalid_sni(provider.clone());
@@ -57,6 +69,7 @@ impl ServerConfigs {
             by_group: groups.map(|group| (group.name(), pair(&[*group]))).collect(),
             all_groups: pair(&provider.kx_groups),
             has_tls13: provider.cipher_suites.iter().any(|suite| suite.tls13().is_some()),
+            alpn_mismatch,
         }
     }
 
@@ -86,6 +99,10 @@ impl ServerConfigs {
             // continue without the confirmation.
             limit_records(Arc::make_mut(&mut config), bytes_max.into());
         }
+        if self.alpn_mismatch == AlpnMismatch::Serve && is_mismatch(hello, &config.alpn_protocols) {
+            // Without protocols of its own, rustls ignores the offer.
+            Arc::make_mut(&mut config).alpn_protocols.clear();
+        }
         if is_tls13 && may_reject_tickets(hello) {
             let config = Arc::make_mut(&mut config);
             config.ticketer = tickets::only_renewed(Arc::clone(&config.ticketer));
@@ -96,6 +113,12 @@ impl ServerConfigs {
     fn of_group(&self, group: NamedGroup) -> Option<&ConfigPair> {
         self.by_group.iter().find(|(own, _)| *own == group).map(|(_, pair)| pair)
     }
+}
+
+/// Whether both sides name protocols for ALPN, and have none in common.
+fn is_mismatch(hello: &ClientHello, own: &[Vec<u8>]) -> bool {
+    let is_own = |offered: &[u8]| own.iter().any(|name| name == offered);
+    !own.is_empty() && !hello.alpn.is_empty() && !hello.protocols().any(is_own)
 }
 
 /// Chooses the group of the key exchange. `None`: none of the client's groups `is_allowed`.

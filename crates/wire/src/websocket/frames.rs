@@ -35,7 +35,8 @@ enum Role {
     Client { masks: fastrand::Rng },
 }
 
-/// How far the peer's frames have been read. With it, another process can continue.
+/// How far the peer's frames have been read, and this side's have been written. With it, another
+/// process can continue.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct FramePosition {
     part: FramePart,
@@ -43,13 +44,31 @@ pub struct FramePosition {
     message: Option<u64>,
     /// The payload received so far of a control frame.
     control: Box<[u8]>,
+    #[serde(default)]
+    sent: SentMessage,
 }
 
+/// How far this side's last message has been written.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+enum SentMessage {
+    #[default]
+    Complete,
+    /// A client has sent a fragment that is not the last.
+    Fragmented,
+    /// A server has sent a part of a frame. Nothing but the rest of its payload can follow.
+    InsideFrame(Option<Box<DeferredPong>>),
+}
+
+/// The payload of the latest ping, which is the only one that needs an answer (§5.5.3).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct DeferredPong(Box<[u8]>);
+
 impl FramePosition {
-    /// Whether the next byte begins a new frame and a new message.
+    /// Whether the next byte of each side begins a new frame and a new message.
     pub const fn is_between(&self) -> bool {
         matches!(self.part, FramePart::Header(PartialHeader { length: 0, .. }))
             && self.message.is_none()
+            && matches!(self.sent, SentMessage::Complete)
     }
 }
 
@@ -229,7 +248,7 @@ impl Frames {
                 if let Role::Server { message_bytes_max } = self.role
                     && bytes > message_bytes_max
                 {
-                    return Err(FrameViolation::TooBig(message_bytes_max));
+                    return Err(FrameViolation::TooBig);
                 }
                 self.at.message = (!info.fin).then_some(bytes);
                 FrameKind::Data
@@ -246,7 +265,10 @@ impl Frames {
             return;
         }
         if kind == FrameKind::Ping {
-            self.send_control(Opcode::Pong, &payload, replies);
+            match &mut self.at.sent {
+                SentMessage::InsideFrame(pong) => *pong = Some(Box::new(DeferredPong(payload))),
+                _ => self.send_control(Opcode::Pong, &payload, replies),
+            }
             return;
         }
         match read_close(&payload) {
@@ -263,7 +285,8 @@ impl Frames {
         self.close(Some(violation.code()), &violation.to_string(), replies);
     }
 
-    /// Sends a close frame, once. The reason may have 123 bytes.
+    /// Sends a close frame, once. The reason may have 123 bytes. Inside a frame, this only ends the
+    /// sending, because the peer would take a close frame for the rest of the payload.
     pub fn close(&mut self, code: Option<CloseCode>, reason: &str, out: &mut Vec<u8>) {
         debug_assert!(reason.len() <= 123);
         let mut payload = Vec::new();
@@ -277,13 +300,24 @@ impl Frames {
 
     /// Sends a ping. Returns `false` if the last one has no answer. A server takes any bytes for an
     /// answer, because it asks whether its peer is alive. A client takes only a pong, because it
-    /// asks whether its peer has read all that was sent before.
+    /// asks whether its peer has read all that was sent before. Inside a frame, nothing is asked.
     pub fn ping(&mut self, out: &mut Vec<u8>) -> bool {
-        let was_pending = std::mem::replace(&mut self.is_ping_pending, true);
-        if !was_pending {
-            self.send_control(Opcode::Ping, &[], out);
+        if self.is_ping_pending {
+            return false;
         }
-        !was_pending
+        self.is_ping_pending = !self.is_inside_frame();
+        self.send_control(Opcode::Ping, &[], out);
+        true
+    }
+
+    /// Whether a part of a frame has been sent, so that no control frame can be.
+    pub const fn is_inside_frame(&self) -> bool {
+        matches!(self.at.sent, SentMessage::InsideFrame(_))
+    }
+
+    /// Whether a pong waits for the end of the frame that is being sent.
+    pub(super) const fn owes_pong(&self) -> bool {
+        matches!(self.at.sent, SentMessage::InsideFrame(Some(_)))
     }
 
     /// Whether the last ping has no answer yet.
@@ -297,34 +331,81 @@ impl Frames {
     }
 
     fn send_control(&mut self, opcode: Opcode, payload: &[u8], out: &mut Vec<u8>) {
-        if !self.close_sent {
-            self.append_as(opcode, payload, out);
+        if !self.close_sent && !self.is_inside_frame() {
+            append_frame(&self.next_frame(opcode, payload.len()), payload, out);
         }
     }
 
     /// Returns the frame header that makes `payload` a message. Masks the payload in place if this
     /// side is the client.
     pub fn wrap(&mut self, payload: &mut [u8]) -> impl Deref<Target = [u8]> + use<> {
-        let frame = self.next_frame(Opcode::Binary, payload.len());
-        if let Some(mask) = frame.mask {
-            apply_mask(mask, payload, 0);
-        }
-        header(&frame)
+        mask_in_place(&self.next_frame(Opcode::Binary, payload.len()), payload)
     }
 
-    /// Appends a message with this payload to `out`.
-    pub(super) fn append(&mut self, payload: &[u8], out: &mut Vec<u8>) {
-        self.append_as(Opcode::Binary, payload, out);
-    }
-
+    /// Like [`Self::wrap`], for the next part of a message, which `rest_bytes` more will complete.
+    /// `None`: the part needs no header. Not to be called if [`Self::owes_pong`].
     #[inline]
-    fn append_as(&mut self, opcode: Opcode, payload: &[u8], out: &mut Vec<u8>) {
-        let frame = self.next_frame(opcode, payload.len());
-        out.extend_from_slice(&header(&frame));
-        let start = out.len();
-        out.extend_from_slice(payload);
-        if let Some(mask) = frame.mask {
-            apply_mask(mask, &mut out[start..], 0);
+    pub(super) fn wrap_part(
+        &mut self,
+        part: &mut [u8],
+        rest_bytes: usize,
+    ) -> Option<impl Deref<Target = [u8]> + use<>> {
+        debug_assert!(!self.owes_pong());
+        let frame = self.frame_of_part(part.len(), rest_bytes);
+        self.end_part(rest_bytes);
+        frame.map(|frame| mask_in_place(&frame, part))
+    }
+
+    /// Appends the next part of a message to `out`, and a pong that has waited for its end.
+    #[inline]
+    pub(super) fn append_part(&mut self, part: &[u8], rest_bytes: usize, out: &mut Vec<u8>) {
+        match self.frame_of_part(part.len(), rest_bytes) {
+            Some(frame) => append_frame(&frame, part, out),
+            None => out.extend_from_slice(part),
+        }
+        if let Some(pong) = self.end_part(rest_bytes) {
+            self.send_control(Opcode::Pong, &pong.0, out);
+        }
+    }
+
+    /// Describes the frame that begins with this part of a message, if one does.
+    ///
+    /// A server sends one frame with the length of the whole message, because Paho Java disconnects
+    /// at a continuation frame. A client sends a fragment for each part (§5.4), as browsers do. A
+    /// planned close can then send a broker its ping and its close frame at any time.
+    #[inline]
+    fn frame_of_part(&mut self, part_bytes: usize, rest_bytes: usize) -> Option<FrameInfo> {
+        let opcode = match self.at.sent {
+            SentMessage::Complete => Opcode::Binary,
+            SentMessage::Fragmented => Opcode::Continuation,
+            SentMessage::InsideFrame(_) => return None,
+        };
+        Some(match self.role {
+            Role::Server { .. } => self.next_frame(opcode, part_bytes + rest_bytes),
+            Role::Client { .. } => {
+                FrameInfo { fin: rest_bytes == 0, ..self.next_frame(opcode, part_bytes) }
+            }
+        })
+    }
+
+    /// Records that a part has been sent. Returns the pong that can follow now.
+    #[inline]
+    fn end_part(&mut self, rest_bytes: usize) -> Option<Box<DeferredPong>> {
+        match (&mut self.at.sent, rest_bytes) {
+            (SentMessage::Complete, 0) | (SentMessage::InsideFrame(_), 1..) => None,
+            (SentMessage::InsideFrame(pong), 0) => {
+                let pong = pong.take();
+                self.at.sent = SentMessage::Complete;
+                pong
+            }
+            (sent, _) => {
+                *sent = match self.role {
+                    _ if rest_bytes == 0 => SentMessage::Complete,
+                    Role::Server { .. } => SentMessage::InsideFrame(None),
+                    Role::Client { .. } => SentMessage::Fragmented,
+                };
+                None
+            }
         }
     }
 
@@ -335,6 +416,25 @@ impl Frames {
             Role::Client { masks } => Some(masks.u32(..).to_ne_bytes()),
         };
         FrameInfo { opcode, payload_length: payload_bytes as u64, mask, fin: true, reserved: 0 }
+    }
+}
+
+/// Masks `payload` if the frame has a mask, and returns the frame's header.
+#[inline]
+fn mask_in_place(frame: &FrameInfo, payload: &mut [u8]) -> impl Deref<Target = [u8]> + use<> {
+    if let Some(mask) = frame.mask {
+        apply_mask(mask, payload, 0);
+    }
+    header(frame)
+}
+
+#[inline]
+fn append_frame(frame: &FrameInfo, payload: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(&header(frame));
+    let start = out.len();
+    out.extend_from_slice(payload);
+    if let Some(mask) = frame.mask {
+        apply_mask(mask, &mut out[start..], 0);
     }
 }
 

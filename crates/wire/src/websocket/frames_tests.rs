@@ -174,7 +174,7 @@ fn a_violation_gets_a_close_frame_with_its_code_and_reason() {
         (b"\x82\xfe\x00\x05\0\0\0\0".to_vec(), FrameViolation::LengthForm, 1002),
         (b"\x82\xff\0\0\0\0\0\0\xff\xff\0\0\0\0".to_vec(), FrameViolation::LengthForm, 1002),
         (b"\x82\xff\x80\0\0\0\0\0\0\0\0\0\0\0".to_vec(), FrameViolation::LengthForm, 1002),
-        (b"\x82\xff\0\0\0\0\0\x10\0\x01\0\0\0\0".to_vec(), FrameViolation::TooBig(1 << 20), 1009),
+        (b"\x82\xff\0\0\0\0\0\x10\0\x01\0\0\0\0".to_vec(), FrameViolation::TooBig, 1009),
     ] {
         fails(&wire, violation, code);
     }
@@ -190,7 +190,7 @@ fn a_message_is_as_long_as_all_of_its_frames() {
     let (plain, _, peer_state) = receive(&more, 9999);
     assert_eq!(
         (plain.len(), peer_state),
-        (1 << 20, PeerCloseState::Failed(FrameViolation::TooBig(1 << 20)))
+        (1 << 20, PeerCloseState::Failed(FrameViolation::TooBig))
     );
     let interleaved = [frame(0x02, b"a"), frame(0x82, b"b")].concat();
     let (plain, _, peer_state) = receive(&interleaved, 3);

@@ -37,8 +37,8 @@ pub enum FrameViolation {
     #[error("text; MQTT is binary")]
     Text,
     /// `ws.message_bytes_max`
-    #[error("a message of more than {0} bytes")]
-    TooBig(u64),
+    #[error("a message that is larger than ws.message_bytes_max")]
+    TooBig,
     /// §5.5.1
     #[error("truncated close code")]
     HalfCloseCode,
@@ -55,7 +55,7 @@ impl FrameViolation {
     pub const fn code(self) -> CloseCode {
         match self {
             Self::Text => CloseCode::UNSUPPORTED,
-            Self::TooBig(_) => CloseCode::TOO_BIG,
+            Self::TooBig => CloseCode::TOO_BIG,
             Self::CloseReason => CloseCode::INVALID_DATA,
             _ => CloseCode::PROTOCOL_ERROR,
         }

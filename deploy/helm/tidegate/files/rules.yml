@@ -237,7 +237,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} closes connections whose peers do not read"
           description: >-
-            Clients do not read, or a broker hangs: see the page. If tidegate_buffers_held_bytes is near its limit, raise limits.buffers_max.
+            Clients do not read, or a broker hangs: see the page. If memory is near its limit, add some. Also raise limits.buffers_max if it is set.
             If the log names limits.memory, give the instance more memory, or send large messages to fewer clients at once.
           page: "http://{{ $labels.instance }}/#brokers"
           manual: docs/troubleshooting.md#close-reasons

@@ -53,7 +53,8 @@
 {{- $name := include "tidegate.fullname" . -}}
 {{- $any := include "tidegate.anyHost" . -}}
 {{- $brokers := .Values.brokers -}}
-{{- $probe := default (ternary "http" "mqtt" (empty $brokers.name)) $brokers.probe -}}
+{{- $hasLogin := ((((.Values.settings).pools).emqx).health).username -}}
+{{- $probe := default (ternary "http" (ternary "tcp" "mqtt" (empty $hasLogin)) (empty $brokers.name)) $brokers.probe -}}
 admin:
   bind: "{{ include "tidegate.adminHost" . }}:9090"
   {{- if include "tidegate.hasReadToken" . }}

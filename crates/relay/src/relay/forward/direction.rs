@@ -404,8 +404,8 @@ impl Direction {
                 Err(error) => return Poll::Ready(Step::SourceFailed(error)),
             }
         }
-        // Most polls end here. The sink carries no bytes then, because it does so only after a read
-        // that has left the source readable.
+        // Most polls end here. The sink carries no bytes that it could send then, because it does so
+        // only after a read that has left the source readable.
         if source.plain_socket().is_some_and(|socket| !socket.can_read()) {
             return Poll::Pending;
         }

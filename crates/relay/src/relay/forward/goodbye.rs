@@ -29,7 +29,9 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
-use tidegate_tier::closing::goodbye::{CloseKind, CloseStep, ClosingConnection, HoldStage};
+use tidegate_tier::closing::goodbye::{
+    CloseKind, CloseStep, ClosingConnection, Flow, HoldStage, PacketPosition,
+};
 use tidegate_tier::closing::return_time;
 use tidegate_tier::wills::ClosedClient;
 use tidegate_tier::wills::table::HoldOutcome;
@@ -267,7 +269,7 @@ impl Relay {
             let connection = ClosingConnection {
                 kind: self.close_kind(leaving, is_back),
                 up: self.up.flow(),
-                down: self.down.flow(),
+                down: self.flow_to_client(),
                 has_backlog: self.client.unsent() > 0,
             };
             match connection.next_step() {
@@ -286,6 +288,15 @@ impl Relay {
             }
         }
         false
+    }
+
+    /// A WebSocket shows the inside of a packet even if the direction does not follow packets.
+    fn flow_to_client(&self) -> Flow {
+        let flow = self.down.flow();
+        if self.client.is_inside_frame() {
+            return Flow { position: PacketPosition::Inside, ..flow };
+        }
+        flow
     }
 
     fn close_kind(&self, leaving: &Leaving, is_back: bool) -> CloseKind {

@@ -304,7 +304,8 @@ impl Stream {
         if self.socket.can_read() { SourceBacklog::Waiting } else { SourceBacklog::Empty }
     }
 
-    /// Sends the beginning of a packet that was waiting for the next read, if there is one.
+    /// Sends the beginning of a packet that was waiting for the next read, if there is one. An
+    /// incomplete fixed header goes on waiting.
     #[inline]
     pub(crate) fn send_carried(&mut self, sealed: &mut Vec<u8>) -> io::Result<()> {
         match self.framing().map_or(0, Framing::carried) {
@@ -313,11 +314,11 @@ impl Stream {
         }
     }
 
-    /// Like [`Self::send_carried`], before a move to another process. `false`: the socket has not
-    /// taken all of it.
+    /// Like [`Self::send_carried`], before a move to another process. `false`: some of it is
+    /// still here.
     pub(crate) fn flush_carried(&mut self) -> bool {
         let sent = with_scratch(|scratch| self.send_carried(&mut scratch.sealed));
-        sent.is_ok() && self.unsent() == 0
+        sent.is_ok() && self.unsent() == 0 && self.framing().map_or(0, Framing::carried) == 0
     }
 
     fn poll_send_wrapped(&mut self, data: &[u8], sealed: &mut Vec<u8>) -> io::Result<()> {
@@ -453,7 +454,7 @@ impl Stream {
     /// Buffered memory in bytes: what the socket has not taken, and incomplete records and frames.
     pub(crate) fn held(&self) -> usize {
         let unsent = self.out.held();
-        // Carried bytes outlast the next poll only behind unsent ones.
+        // Carried bytes outlast the next poll only behind unsent ones, or if they are at most four.
         let framing = self
             .framing()
             .map_or(0, |framing| framing.held() + if unsent > 0 { framing.carried() } else { 0 });
@@ -495,6 +496,11 @@ impl Stream {
     /// Whether the peer was sent a close frame, after which nothing more may be sent.
     pub(crate) fn sent_close_frame(&self) -> bool {
         self.framing().is_some_and(Framing::sent_close)
+    }
+
+    /// Whether the peer was sent a part of a frame, so that it cannot be sent a close frame.
+    pub(crate) fn is_inside_frame(&self) -> bool {
+        self.framing().is_some_and(Framing::is_inside_frame)
     }
 
     pub(crate) fn unsent(&self) -> usize {
