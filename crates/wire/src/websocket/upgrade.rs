@@ -122,6 +122,10 @@ pub fn read_request(
     rules: &UpgradeRules,
     keep: KeptHeaders<'_>,
 ) -> Result<ParsedRequest, UpgradeRefusal> {
+    // Paho for Python sends an empty path as it is. That is not HTTP, but Mosquitto serves it.
+    if let Some(rest) = head.strip_prefix(b"GET  HTTP/") {
+        return read_request(&[b"GET / HTTP/", rest].concat(), rules, keep);
+    }
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = Request::new(&mut headers);
     match request.parse(head) {
@@ -173,8 +177,11 @@ pub fn read_request(
         return Err(UpgradeRefusal::Origin);
     }
     let forwarded = keep.forwarded.map(|name| headers.lossy(name));
+    let path = rules.fixed_path().unwrap_or(path);
+    // Brokers get a valid path, even if the client has left out its slash.
+    let slash = if path.starts_with('/') { "" } else { "/" };
     Ok(ParsedRequest::Upgrade(Upgrade {
-        target: [rules.fixed_path().unwrap_or(path), query].concat().into(),
+        target: [slash, path, query].concat().into(),
         protocol,
         origin: origin.map(Into::into),
         user_agent: headers.all("user-agent").next().map(Into::into),
@@ -239,8 +246,7 @@ impl UpgradeRules {
         };
         match exact.or_else(same) {
             Some((_, kind)) => Some(*kind),
-            None => (self.fixed_path().is_none() && path.starts_with('/'))
-                .then_some(PathKind::WebSocket),
+            None => self.fixed_path().is_none().then_some(PathKind::WebSocket),
         }
     }
 

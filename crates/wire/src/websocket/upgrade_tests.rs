@@ -262,12 +262,15 @@ fn a_star_accepts_every_path_and_keeps_it_for_the_broker() {
     let read = |target| {
         read_request(GOOD.replacen("/mqtt", target, 1).as_bytes(), &rules, KeptHeaders::default())
     };
-    for (target, kept) in [("/", "/"), ("/a/b/?c=1", "/a/b/?c=1"), ("http://lb.example?c", "/?c")] {
+    for (target, kept) in [
+        ("/", "/"),
+        ("/a/b/?c=1", "/a/b/?c=1"),
+        ("http://lb.example?c", "/?c"),
+        ("mqtt", "/mqtt"),
+        ("", "/"),
+    ] {
         let Ok(ParsedRequest::Upgrade(upgrade)) = read(target) else { panic!("{target}") };
         assert_eq!(&*upgrade.target, kept);
     }
     assert_eq!(read("/healthz"), Ok(ParsedRequest::Health { is_head: false }));
-    for no_path in ["*", "mqtt"] {
-        assert_eq!(read(no_path), Err(UpgradeRefusal::Path));
-    }
 }
