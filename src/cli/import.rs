@@ -182,8 +182,8 @@ pub(super) fn import(args: &ImportArgs) -> Result<(), CliError> {
 fn write_lists(folder: &Path, lists: &[AddressList]) -> anyhow::Result<()> {
     for list in lists {
         let path = folder.join(&list.name);
-        let is_same = |content| {
-            let text = encoding::text_lenient(content);
+        let is_same = |content: Vec<u8>| {
+            let text = encoding::text_lenient(&content);
             text.is_ok_and(|text| encoding::lines(&text).eq(list.text.lines()))
         };
         match System.read_long(&path).map(is_same) {
@@ -213,9 +213,9 @@ impl FileAccess for EnvironmentFiles<'_> {
 
     fn read(&self, path: &str) -> io::Result<String> {
         let content = self.0.read_long(Path::new(path))?;
-        let text = encoding::text_lenient(content).map_err(io::Error::other)?;
+        let text = encoding::text_lenient(&content).map_err(io::Error::other)?;
         // Some editors still end lines with CR alone.
-        Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
+        Ok(if text.contains('\n') { text.into_owned() } else { text.replace('\r', "\n") })
     }
 
     fn exists(&self, path: &str) -> bool {

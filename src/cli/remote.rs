@@ -72,8 +72,7 @@ fn read_token(path: &Path, origin: &str) -> anyhow::Result<Secret> {
     let file = format!("{origin} {}", path.display());
     let content =
         files::read(path, FILE_BYTES_MAX).with_context(|| format!("cannot read {file}"))?;
-    let text = encoding::text(content)
-        .map_err(|wrong| anyhow!("{file} is {wrong}; save it as UTF-8 text"))?;
+    let text = encoding::text(&content).map_err(|wrong| anyhow!("{file} is {wrong}"))?;
     Secret::from_text(&text).map_err(|wrong| anyhow!("{file} {wrong}"))
 }
 
@@ -386,7 +385,8 @@ mod tests {
             (b"\xef\xbb\xbf\n", None),
             (b"abc\ndef\n", None),
             (b"a\0b\0c\0", None),
-            (b"\xff\xfea\0", None),
+            (b"\xff\xfea\0", Some("a")),
+            (b"abc\xe9", None),
         ] {
             std::fs::write(&token, content).unwrap();
             let of_instance =

@@ -142,12 +142,6 @@ impl<'a> ConfigContext<'a> {
         self.lines.partition_point(|start| *start <= offset)
     }
 
-    /// The byte offset at which a line starts.
-    pub(super) fn start_of(&self, line: usize) -> usize {
-        let start = line.checked_sub(1).and_then(|index| self.lines.get(index));
-        start.copied().unwrap_or(0)
-    }
-
     /// Records a mistake of the syntax or of the file as a whole.
     pub(super) fn mistake(&self, line: Option<usize>, key: &str, message: impl fmt::Display) {
         let mistake = self.diagnostic(line, key, message);

@@ -152,9 +152,9 @@ pub(super) fn secret_text(value: &ConfigValue<'_>) -> Option<(PathBuf, String)> 
     value.set_secrecy(Secrecy::File);
     let (path, content) = file_content(value)?;
     warn_if_exposed(value, &path);
-    match encoding::text(content) {
-        Ok(text) => Some((path, text)),
-        Err(wrong) => value.wrong(format_args!("the file is {wrong}"), "save it as UTF-8 text"),
+    match encoding::text(&content) {
+        Ok(text) => Some((path, text.into_owned())),
+        Err(_) => value.wrong("the file is not text in UTF-8", "save it as UTF-8"),
     }
 }
 

@@ -46,7 +46,7 @@ impl FakeEnvironment {
             "broken.keys" => {
                 format!("{GOOD_KEY}\nhunter2\n# fine\n{}=\nhunter2!\n", &GOOD_KEY[..39])
             }
-            "binary.token" => return Some(vec![0xff, 0xfe]),
+            "binary.token" => return Some(b"caf\xe9".to_vec()),
             _ => return None,
         };
         Some(content.into_bytes())
@@ -658,24 +658,23 @@ fn a_file_that_cannot_be_read_is_one_mistake() {
 }
 
 #[test]
-fn a_file_in_another_encoding_is_one_mistake_that_names_it() {
+fn a_file_that_is_not_text_or_not_toml_is_one_mistake_with_its_line_and_no_value() {
     for (content, expected) in [
-        (
-            &b"[admin]\n# caf\xe9\n"[..],
-            "test.toml:2: not UTF-8, but Latin-1, Windows-1252 or the like; save it as UTF-8 text",
-        ),
-        (b"\xff\xfe[\0a\0]\0", "test.toml: UTF-16 text; save it as UTF-8 text"),
-        (b"\xfe\xff\0[\0a\0]", "test.toml: UTF-16 text; save it as UTF-8 text"),
-        (b"[\0a\0]\0", "test.toml: UTF-16 text; save it as UTF-8 text"),
-        (b"[admin]\n\x7fELF\0\xff", "test.toml: binary data and no text; save it as UTF-8 text"),
+        (&b"[admin]\n# caf\xe9\n"[..], "test.toml:2: not text in UTF-8; save it as UTF-8"),
+        (b"[\0a\0]\0", "test.toml:1: not text in UTF-8; save it as UTF-8"),
+        (b"[admin]\n\x7fELF\0\xff", "test.toml:2: not text in UTF-8; save it as UTF-8"),
+        (b"[admin]\ntoken_file = hunter2\n", "test.toml:2: invalid TOML: "),
+        (b"a = 1\na = 'hunter2'\n", "test.toml:2: invalid TOML: duplicate key"),
+        (b"hunter2=\n", "test.toml:1: invalid TOML: "),
     ] {
         let errors = load_bytes(content).unwrap_err();
         assert_eq!(errors.mistakes.len(), 1, "{errors}");
-        assert_eq!(errors.mistakes[0].to_string(), expected);
+        let message = errors.to_string();
+        assert!(message.starts_with(expected) && !message.contains("hunter2"), "{message}");
     }
-    let marked =
-        b"\xef\xbb\xbf[[listeners]]\nbind = '0.0.0.0:1'\n[pools.p]\ndiscover = 'dns+a://a:1'\n";
-    assert!(load_bytes(marked).is_ok());
+    let marked = "\u{feff}[[listeners]]\nbind = '0.0.0.0:1'\n[pools.p]\ndiscover = 'dns+a://a:1'\n";
+    let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(load_bytes(marked.as_bytes()).unwrap().config, load_bytes(&wide).unwrap().config);
 }
 
 /// Removes, doubles and splits each line of the reference: nothing panics, and no secret is

@@ -246,7 +246,7 @@ fn input_that_is_not_a_configuration_is_named_in_the_error() {
         ("open.conf", "open.conf:2: a { without }"),
         ("quote.cfg", "quote.cfg:2: a single quote without an end"),
         ("other.yaml", "other.yaml: not recognised"),
-        ("program", "program: binary data and no text"),
+        ("program", "program: not text in UTF-8"),
     ] {
         let (code, text, errors) = run(&folder, &[name]);
         assert_eq!((code, &*text), (Some(64), ""), "{name}: {errors}");

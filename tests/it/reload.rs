@@ -168,7 +168,7 @@ async fn a_reload_logs_an_expired_certificate_and_refuses_a_damaged_one() {
     process.send_sighup();
     process.wait_logged(2, "reload refused").await;
     let (joined, encrypted) =
-        ("devices.crt, line 10: two boundaries", "server.key, line 1: encrypted");
+        ("devices.crt, line 1: a PEM section is damaged", "server.key, line 1: encrypted");
     process.wait_logged(1, joined).await;
     process.wait_logged(1, encrypted).await;
     process.wait_logged(1, "reloaded").await;

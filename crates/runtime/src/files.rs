@@ -1,5 +1,5 @@
 //! Reads a file with a limit, so that a log, a device or a pipe that was named by mistake neither
-//! fills the memory nor blocks for ever.
+//! fills the memory nor blocks for ever. Also writes a file atomically.
 //!
 //! All files but those of `/proc` are read here; `tests/it/structure.rs` checks that.
 //! docs/install.md lists the limits.
@@ -7,7 +7,7 @@
 use crate::units::format_size;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fs::File;
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
@@ -85,10 +85,22 @@ fn wait_for_data(file: &File, silence_max: Option<&Timespec>) -> io::Result<()> 
     Ok(())
 }
 
+/// Writes a file completely or not at all, with mode 0600. Unless it `replaces`, an existing file
+/// is an error.
+pub fn write_private(path: &Path, content: &[u8], replaces: bool) -> io::Result<()> {
+    // In the same folder, because a file cannot be renamed to another disk.
+    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    file.as_file_mut().write_all(content)?;
+    // Without this, a power failure can leave an empty file. Some file systems also report a full
+    // disk only here.
+    file.as_file().sync_all()?;
+    if replaces { file.persist(path) } else { file.persist_noclobber(path) }?;
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io::Write as _;
     use std::os::fd::AsRawFd as _;
     use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
 //! The codecs of tidegate for bytes from untrusted peers: MQTT, WebSocket, the PROXY protocol, TLS,
-//! PEM, DNS.
+//! DNS.
 //!
 //! They work on the caller's buffers, without sockets and clocks, so that the fuzz targets run the
 //! same code and build in seconds.
@@ -13,7 +13,6 @@ pub mod client_hello;
 pub mod dns;
 pub mod mqtt;
 pub mod network;
-pub mod pem;
 pub mod proxy_protocol;
 pub mod reader;
 pub mod server_names;

@@ -355,7 +355,7 @@ fn check_keys(whose: &str, state: FileState, cluster: &Cluster, path: &Path) -> 
     }
     let read = || {
         let content = System.read(path).map_err(|error| format!("cannot read it: {error}"))?;
-        let text = encoding::text(content).map_err(|wrong| format!("it is {wrong}"))?;
+        let text = encoding::text(&content).map_err(|wrong| format!("it is {wrong}"))?;
         let keys: Vec<_> = key_lines(&text).map(|(_, key)| Secret::new(key.to_owned())).collect();
         cluster.set_keys(&keys).map_err(|error| Chain(&error).to_string())
     };

@@ -50,10 +50,10 @@ pub(super) fn read(in_force: &AdminToken) -> Result<Secret, TokenFileError> {
     if files::is_stream(&in_force.file) {
         return Ok(in_force.secret.clone());
     }
-    parse(System.read(&in_force.file).map_err(TokenFileError::Read)?, &in_force.secret)
+    parse(&System.read(&in_force.file).map_err(TokenFileError::Read)?, &in_force.secret)
 }
 
-fn parse(content: Vec<u8>, in_force: &Secret) -> Result<Secret, TokenFileError> {
+fn parse(content: &[u8], in_force: &Secret) -> Result<Secret, TokenFileError> {
     let text = encoding::text(content).map_err(|_| TokenFileError::NotOneLine)?;
     let token = match Secret::from_text(&text) {
         Ok(token) if token.fits_header() => token,
@@ -79,15 +79,15 @@ mod tests {
     #[test]
     fn a_long_token_needs_no_line_feed_to_replace_a_longer_one() {
         let in_force = Secret::new("0".repeat(64));
-        let is_taken = |length| parse(vec![b'1'; length], &in_force).is_ok();
+        let is_taken = |length| parse(&vec![b'1'; length], &in_force).is_ok();
         assert_eq!([23, 24, 43].map(is_taken), [false, true, true]);
     }
 
     #[test]
     fn the_beginning_of_a_token_does_not_follow_a_withdrawn_one() {
         let withdrawn = Secret::new(String::new());
-        assert!(parse(b"n".to_vec(), &withdrawn).is_err());
-        assert!(parse(b"new\n".to_vec(), &withdrawn).is_ok());
+        assert!(parse(b"n", &withdrawn).is_err());
+        assert!(parse(b"new\n", &withdrawn).is_ok());
     }
 
     #[test]
@@ -105,7 +105,7 @@ mod tests {
             (b"\0\0\0\0\0\0\0\0\0\0", None),
             (b"new-token\xff\n", None),
         ] {
-            let found = parse(content.to_vec(), &Secret::new("old-token".to_owned())).ok();
+            let found = parse(content, &Secret::new("old-token".to_owned())).ok();
             assert_eq!(found.as_ref().map(Secret::expose), expected, "{content:?}");
         }
     }

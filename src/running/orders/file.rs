@@ -4,9 +4,7 @@
 use crate::config::Config;
 use crate::running::folders::folder;
 use serde::{Deserialize, Serialize};
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,16 +138,8 @@ impl OrderFile {
     fn write(&self, orders: Vec<Order>, lifted: LiftedOrders) -> io::Result<()> {
         let saved =
             SavedOrders { cluster: self.cluster.clone(), saved_ms: wall_ms(), orders, lifted };
-        let fresh = self.path.with_extension("new");
-        // Bans name clients and have the operators' reasons, which the API shows only to some. A
-        // file that a crash has left may have another mode.
-        std::fs::remove_file(&fresh).ok();
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&fresh)?;
-        file.write_all(&serde_json::to_vec_pretty(&saved)?)?;
-        // Without this, a file system may rename first, and a power failure would leave an empty
-        // file.
-        file.sync_all()?;
-        std::fs::rename(fresh, &self.path)
+        // Bans name clients and have the operators' reasons, which the API shows only to some.
+        files::write_private(&self.path, &serde_json::to_vec_pretty(&saved)?, true)
     }
 
     /// Writes the orders after each change. After each attempt, `store_error` gets the error, if

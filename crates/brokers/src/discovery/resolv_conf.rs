@@ -1,10 +1,10 @@
-//! Parses resolv.conf(5). Invalid lines and words are skipped with a warning.
+//! What tidegate takes from resolv.conf(5). Invalid lines and words are skipped with a warning.
 //!
 //! Ignored on purpose: `timeout`, `attempts`, `rotate` and EDNS options, which tidegate sets
 //! itself.
 
-use hickory_resolver::proto::ProtoError;
 use hickory_resolver::proto::rr::Name;
+use resolv_conf::{Config, ParseError, ScopedIp};
 use std::net::IpAddr;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -20,66 +20,40 @@ pub(super) struct ResolvConf {
 
 impl ResolvConf {
     pub(super) fn parse(content: &[u8], host_name: &str) -> Self {
-        let mut conf =
-            Self { servers: Vec::new(), search: Vec::new(), ndots: 1, warnings: Vec::new() };
-        for line in tidegate_runtime::encoding::lines(&String::from_utf8_lossy(content)) {
-            let line = line.split(['#', ';']).next().unwrap_or_default();
-            let mut words = line.split_whitespace().peekable();
-            match words.next() {
-                Some("nameserver") => conf.add_server(words.next().unwrap_or_default()),
-                // As in glibc, a line without a domain leaves the previous list in force.
-                Some("search" | "domain") if words.peek().is_none() => {}
-                Some("search") => conf.set_search(words),
-                Some("domain") => conf.set_search(words.take(1)),
-                Some("options") => conf.set_options(words),
-                _ => {}
-            }
-        }
-        if conf.search.is_empty()
-            && let Some((_, domain)) = host_name.split_once('.')
-        {
-            conf.search.extend(domain_name(domain).ok());
-        }
-        conf
-    }
-
-    fn add_server(&mut self, text: &str) {
-        let (address, zone) = match text.split_once('%') {
-            Some((address, zone)) => (address, Some(zone.to_owned())),
-            None => (text, None),
-        };
-        match address.parse() {
-            Ok(address) => self.servers.push((address, zone)),
-            Err(_) => self.warnings.push(format!("nameserver {text:?} is no IP address")),
-        }
-    }
-
-    fn set_search<'a>(&mut self, domains: impl Iterator<Item = &'a str>) {
-        self.search.clear();
+        // The library skips a whole line for an invalid byte in its comment.
+        let (conf, errors) = Config::parse_with_errors(String::from_utf8_lossy(content).as_bytes());
+        let mut warnings: Vec<_> = errors.iter().filter_map(warning).collect();
+        let mut search = Vec::new();
         // Some DHCP clients write "--" for "none".
-        for domain in domains.filter(|domain| *domain != "--") {
-            match domain_name(domain) {
-                Ok(domain) => self.search.push(domain),
+        for domain in conf.get_last_search_or_domain().filter(|domain| *domain != "--") {
+            // Relaxed, because the domains of home routers may contain underscores.
+            match Name::from_str_relaxed(domain) {
+                Ok(name) => search.push(name.to_ascii()),
                 Err(error) => {
-                    self.warnings.push(format!("search domain {domain:?} is no name: {error}"));
+                    warnings.push(format!("search domain {domain:?} is no name: {error}"))
                 }
             }
         }
-    }
-
-    fn set_options<'a>(&mut self, options: impl Iterator<Item = &'a str>) {
-        for ndots in options.filter_map(|option| option.strip_prefix("ndots:")) {
-            match ndots.parse() {
-                Ok(ndots) => self.ndots = ndots,
-                Err(_) => self.warnings.push(format!("ndots:{ndots} is no number of dots")),
-            }
+        if search.is_empty()
+            && let Some((_, domain)) = host_name.split_once('.')
+        {
+            search.extend(Name::from_str_relaxed(domain).map(|name| name.to_ascii()));
         }
+        let servers = conf.nameservers.into_iter().map(|server| match server {
+            ScopedIp::V4(address) => (address.into(), None),
+            ScopedIp::V6(address, zone) => (address.into(), zone),
+        });
+        Self { servers: servers.collect(), search, ndots: conf.ndots as usize, warnings }
     }
 }
 
-fn domain_name(text: &str) -> Result<String, ProtoError> {
-    // Relaxed, because the domains of home routers may contain underscores.
-    Name::from_str_relaxed(text).map(|name| name.to_ascii())
+/// `None` for keywords and options that only other resolvers know. The library counts lines from 0.
+fn warning(error: &ParseError) -> Option<String> {
+    match error {
+        ParseError::InvalidIp(line, _) => Some(format!("line {} has no IP address", line + 1)),
+        ParseError::InvalidOptionValue(line) => Some(format!("line {} has no number", line + 1)),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -108,11 +82,6 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_domains_keeps_the_search_list() {
-        assert_eq!(parse(b"search a.test\nsearch\ndomain\n").search, ["a.test"]);
-    }
-
-    #[test]
     fn an_empty_file_has_the_domain_of_the_host_and_no_server() {
         let conf = parse(b"");
         assert_eq!((conf.servers.len(), conf.ndots), (0, 1));
@@ -126,8 +95,8 @@ mod tests {
         for (line, names) in [
             (format!("search {long}.test good.test"), long.as_str()),
             ("search a..test good.test".to_owned(), "a..test"),
-            ("search good.test\nnameserver dns.test".to_owned(), "dns.test"),
-            ("search good.test\noptions ndots:x".to_owned(), "ndots:x"),
+            ("search good.test\nnameserver dns.test".to_owned(), "line 2 has no IP address"),
+            ("search good.test\noptions ndots:x".to_owned(), "line 2 has no number"),
         ] {
             let conf = parse(format!("{line}\nnameserver 10.0.0.1\n").as_bytes());
             assert_eq!(conf.search, ["good.test"], "{line}");

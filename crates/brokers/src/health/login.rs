@@ -85,7 +85,7 @@ fn read(file: &Path) -> Option<Secret> {
     if files::is_stream(file) {
         return None;
     }
-    Secret::from_text(&encoding::text(files::read(file, FILE_BYTES_MAX).ok()?).ok()?).ok()
+    Secret::from_text(&encoding::text(&files::read(file, FILE_BYTES_MAX).ok()?).ok()?).ok()
 }
 
 #[cfg(test)]

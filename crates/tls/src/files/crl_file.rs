@@ -4,25 +4,19 @@
 
 use super::TlsFiles;
 use super::crl_content::CrlContent;
-use super::pem_file::{ExpectedContent, PemFile, SectionContent, decode};
+use super::pem_file::{ExpectedContent, PemFile, SectionContent};
+use super::pem_sections::PemSection;
 use super::report::{FileReport, TlsFinding};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tidegate_wire::pem::PemSection;
 
 const A_CRL: ExpectedContent = ExpectedContent {
     what: "a list of revoked certificates",
-    begins: "-----BEGIN X509 CRL-----",
-    from_der: "crl",
-    from_pkcs12: "-nokeys",
     is_trust_anchor: false,
     is_long: true,
 };
-
-/// How much base64 is decoded at a time. Four characters make three bytes, so four divides it.
-const PART_CHARS: usize = 64 * 1024;
 
 /// The lists of a file, each with the line where it begins.
 pub(crate) type CrlSections = Vec<(usize, Arc<CrlContent>)>;
@@ -80,14 +74,14 @@ fn parse(content: Vec<u8>, files: &TlsFiles<'_>, file: &mut FileReport<'_>) -> O
         return file.mistake(None, error);
     }
     let pem = PemFile::parse(&content, &A_CRL, file)?;
-    // Decoding makes further copies of a long list.
+    // Parsing makes further copies of a long list.
     drop(content);
     pem.warn_of_unused(|content| content == SectionContent::Crl, file);
     if !pem.has(|content| content == SectionContent::Crl) {
         let found = pem.listed(|_| true);
         return file.mistake(None, format_args!("no X509 CRL in it, but {found}"));
     }
-    let sections = pem.sections.iter().filter(|(content, _)| *content == SectionContent::Crl);
+    let sections = pem.sections.into_iter().filter(|(content, _)| *content == SectionContent::Crl);
     // Read all of them, so that every mistake is reported.
     let lists: Vec<_> = sections.map(|(_, section)| parse_section(section, file)).collect();
     lists.into_iter().collect()
@@ -108,29 +102,13 @@ fn section_bytes(content: &[u8]) -> usize {
 }
 
 fn parse_section(
-    section: &PemSection,
+    section: PemSection,
     file: &mut FileReport<'_>,
 ) -> Option<(usize, Arc<CrlContent>)> {
-    match CrlContent::parse(decode_in_parts(section, file)?) {
+    match CrlContent::parse(section.der) {
         Ok(list) => Some((section.line, Arc::new(list))),
         Err(fault) => file.mistake(Some(section.line), fault),
     }
-}
-
-/// The decoder makes two copies of its input, which for a whole list would be most of the memory.
-fn decode_in_parts(section: &PemSection, file: &mut FileReport<'_>) -> Option<Vec<u8>> {
-    let PemSection { label, line, encrypted, body } = section;
-    if body.len() <= PART_CHARS {
-        return decode(section, file);
-    }
-    let mut der = Vec::with_capacity(body.len().div_ceil(4) * 3);
-    for start in (0..body.len()).step_by(PART_CHARS) {
-        // The body is ASCII, so it can be split anywhere.
-        let body = body[start..body.len().min(start + PART_CHARS)].to_owned();
-        let part = PemSection { label: label.clone(), line: *line, encrypted: *encrypted, body };
-        der.extend(decode(&part, file)?);
-    }
-    Some(der)
 }
 
 #[cfg(test)]
@@ -203,9 +181,8 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_several_parts_of_base64_is_read_whole() {
+    fn a_long_list_is_read_whole() {
         let list = Ca::new("devices").list(&(1..=5000).collect::<Vec<_>>());
-        assert!(list.len() > 2 * PART_CHARS);
         let mut folder = MemoryFolder::default();
         folder.write("a.crl", &list);
         assert_eq!(read_list(&folder, &ParsedCrls::new()).0.der, der_of(&list));

@@ -8,8 +8,7 @@ pub(super) mod key_kind;
 pub(super) mod pair;
 pub(super) mod pair_names;
 pub(super) mod pem_file;
-#[cfg(test)]
-pub(super) mod pem_tests;
+pub(super) mod pem_sections;
 pub(super) mod report;
 mod signature_checks;
 pub(super) mod validity;

@@ -3,7 +3,8 @@
 use super::TlsFiles;
 use super::facts::CertificateFacts;
 use super::key_kind::KeyKind;
-use super::pem_file::{ExpectedContent, PemFile, SectionContent, decode};
+use super::pem_file::{ExpectedContent, PemFile, SectionContent};
+use super::pem_sections::PemSection;
 use super::report::{FileReport, TlsReport};
 use super::validity;
 use crate::settings::PairSettings;
@@ -11,25 +12,15 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use std::sync::Arc;
-use tidegate_wire::pem::PemSection;
 
 pub(crate) const A_CERTIFICATE: ExpectedContent = ExpectedContent {
-    what: "the server's certificate, followed by its intermediates,",
-    begins: "-----BEGIN CERTIFICATE-----",
-    from_der: "x509",
-    from_pkcs12: "-nokeys",
+    what: "the server's certificate, followed by its intermediates",
     is_trust_anchor: false,
     is_long: false,
 };
 
-const A_KEY: ExpectedContent = ExpectedContent {
-    what: "the private key",
-    begins: "-----BEGIN PRIVATE KEY-----",
-    from_der: "pkey",
-    from_pkcs12: "-nocerts -nodes",
-    is_trust_anchor: false,
-    is_long: false,
-};
+const A_KEY: ExpectedContent =
+    ExpectedContent { what: "the private key", is_trust_anchor: false, is_long: false };
 
 #[derive(Debug)]
 pub(crate) struct CertificatePair {
@@ -184,7 +175,7 @@ fn load(
     provider: &CryptoProvider,
     file: &mut FileReport<'_>,
 ) -> Option<LoadedKey> {
-    let der = decode(section, file)?;
+    let der = section.der.clone();
     let kind = KeyKind::of_private(&der);
     let key = match section.label.as_str() {
         "RSA PRIVATE KEY" => PrivateKeyDer::from(PrivatePkcs1KeyDer::from(der)),

@@ -1,12 +1,10 @@
-//! One file of a listener: its PEM sections by their content, or advice if it has another format.
+//! One file of a listener: its PEM sections by their content.
 
 use super::TlsFiles;
 use super::facts::CertificateFacts;
+use super::pem_sections::{self, PemSection};
 use super::report::{FileReport, shortened};
-use rustls::pki_types::pem::{PemObject as _, SectionKind};
-use std::path::Path;
-use tidegate_wire::pem;
-use tidegate_wire::pem::PemSection;
+use tidegate_runtime::encoding;
 use x509_parser::asn1_rs::{Any, Class, FromDer as _, Tag};
 
 /// The content of a section, by its label.
@@ -37,7 +35,7 @@ impl SectionContent {
             "CERTIFICATE" | "X509 CERTIFICATE" => Self::Certificate,
             "TRUSTED CERTIFICATE" => Self::TrustedCertificate,
             "ENCRYPTED PRIVATE KEY" => Self::EncryptedKey,
-            "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" if section.encrypted => {
+            "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" if section.is_encrypted => {
                 Self::EncryptedKey
             }
             "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => Self::PrivateKey,
@@ -95,23 +93,18 @@ impl PemFile {
         expected: &ExpectedContent,
         file: &mut FileReport<'_>,
     ) -> Option<Self> {
-        let text = pem::read(content);
-        for warning in &text.warnings {
-            file.warning(Some(warning.line), warning.kind);
+        // The text around sections may have any encoding.
+        let sections =
+            pem_sections::read(&encoding::text_lenient(content).unwrap_or_default(), file)?;
+        if sections.is_empty() {
+            let message = format_args!(
+                "no PEM section in it, or it is not text; it needs {}, and openssl converts DER and PKCS#12 to PEM",
+                expected.what
+            );
+            return file.mistake(None, message);
         }
-        let has_boundaries = content.windows(5).any(|bytes| bytes == b"-----");
-        if !has_boundaries || (text.sections.is_empty() && text.faults.is_empty()) {
-            let advice = NonPemFormat::of(content).advice(expected, file.path);
-            return file.mistake(None, advice);
-        }
-        for fault in &text.faults {
-            file.mistake::<()>(Some(fault.line), fault);
-        }
-        let sections = text.sections.into_iter();
-        let sections = sections.map(|section| (SectionContent::of(&section), section)).collect();
-        text.faults
-            .is_empty()
-            .then_some(Self { sections, is_trust_anchor: expected.is_trust_anchor })
+        let sections = sections.into_iter().map(|section| (SectionContent::of(&section), section));
+        Some(Self { sections: sections.collect(), is_trust_anchor: expected.is_trust_anchor })
     }
 
     /// All certificates. `None`: one of them is invalid or cannot be extracted, which has been
@@ -121,7 +114,7 @@ impl PemFile {
         let mut all_good = true;
         for (content, section) in &self.sections {
             let facts = match content {
-                SectionContent::Certificate => certificate(section, file),
+                SectionContent::Certificate => facts(section, section.der.clone(), file),
                 SectionContent::TrustedCertificate => {
                     trusted_certificate(section, self.is_trust_anchor, file)
                 }
@@ -172,26 +165,6 @@ impl PemFile {
     }
 }
 
-pub(crate) fn decode(section: &PemSection, file: &mut FileReport<'_>) -> Option<Vec<u8>> {
-    // rustls' decoder needs PEM text. Keys get the label `PRIVATE KEY`, for which it decodes in
-    // constant time, so that the timing reveals nothing of the key.
-    let is_key = SectionContent::of(section).is_key();
-    let label = if is_key { "PRIVATE KEY" } else { "CERTIFICATE" };
-    let text = section.canonical(label);
-    match <(SectionKind, Vec<u8>)>::from_pem_slice(text.as_bytes()) {
-        Ok((_, der)) if !der.is_empty() => Some(der),
-        _ => file.mistake(
-            Some(section.line),
-            format_args!("the base64 of {} is damaged or cut off", section.label),
-        ),
-    }
-}
-
-fn certificate(section: &PemSection, file: &mut FileReport<'_>) -> Option<CertificateFacts> {
-    let der = decode(section, file)?;
-    facts(section, der, file)
-}
-
 fn facts(
     section: &PemSection,
     der: Vec<u8>,
@@ -221,7 +194,7 @@ fn trusted_certificate(
     is_trust_anchor: bool,
     file: &mut FileReport<'_>,
 ) -> Option<CertificateFacts> {
-    let mut der = decode(section, file)?;
+    let mut der = section.der.clone();
     let Ok((settings, _)) = Any::from_der(&der) else {
         return facts(section, der, file);
     };
@@ -248,79 +221,8 @@ fn trusted_certificate(
 pub(crate) struct ExpectedContent {
     /// The content in words: `a certificate`.
     pub(crate) what: &'static str,
-    /// The first line of its section.
-    pub(crate) begins: &'static str,
-    /// The OpenSSL command that converts it from DER.
-    pub(crate) from_der: &'static str,
-    /// The OpenSSL options that extract it from PKCS#12.
-    pub(crate) from_pkcs12: &'static str,
     /// Other certificates are verified against it, so its restrictions must not be lost.
     pub(crate) is_trust_anchor: bool,
     /// The file grows with the number of clients.
     pub(crate) is_long: bool,
-}
-
-/// The format of a file without a PEM section.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NonPemFormat {
-    Empty,
-    Utf16,
-    Der,
-    Pkcs12,
-    JavaKeystore,
-    Unknown,
-}
-
-impl NonPemFormat {
-    fn of(content: &[u8]) -> Self {
-        if content.iter().all(u8::is_ascii_whitespace) {
-            return Self::Empty;
-        }
-        // A byte order mark, or dashes that are two bytes wide.
-        let is_wide = |dash: &[u8; 4]| content.windows(4).take(4096).any(|bytes| bytes == dash);
-        if content.starts_with(b"\xff\xfe")
-            || content.starts_with(b"\xfe\xff")
-            || is_wide(b"-\0-\0")
-            || is_wide(b"\0-\0-")
-        {
-            return Self::Utf16;
-        }
-        if content.starts_with(b"\xfe\xed\xfe\xed") || content.starts_with(b"\xce\xce\xce\xce") {
-            return Self::JavaKeystore;
-        }
-        match Any::from_der(content) {
-            Ok((_, whole)) if whole.tag() == Tag::Sequence && !whole.data.is_empty() => {
-                if is_pkcs12(whole.data) { Self::Pkcs12 } else { Self::Der }
-            }
-            _ => Self::Unknown,
-        }
-    }
-
-    fn advice(self, expected: &ExpectedContent, path: &Path) -> String {
-        let path = path.display();
-        let ExpectedContent { what, begins, .. } = expected;
-        match self {
-            Self::Empty => format!("the file is empty; write {what} into it"),
-            Self::Utf16 => "UTF-16 text, as some editors and PowerShell write it; save it as UTF-8 or ASCII".to_owned(),
-            Self::Der => format!("DER and not PEM; make PEM of it: openssl {} -inform DER -in {path} -out {path}.pem", expected.from_der),
-            Self::Pkcs12 => format!("PKCS#12 and not PEM; take it out: openssl pkcs12 -in {path} {} -out {path}.pem", expected.from_pkcs12),
-            Self::JavaKeystore => "a Java keystore and not PEM; make PKCS#12 of it with keytool -importkeystore, and PEM of that with openssl pkcs12".to_owned(),
-            Self::Unknown => format!("no PEM section in it; {what} begins with {begins}"),
-        }
-    }
-}
-
-/// PFX (RFC 7292 §4): version 3, then content with an object identifier. Other DER begins
-/// differently.
-fn is_pkcs12(data: &[u8]) -> bool {
-    let version = Any::from_der(data).ok();
-    version.is_some_and(|(rest, version)| {
-        let second = Any::from_der(rest).ok();
-        let starts_with_oid = second.is_some_and(|(_, second)| {
-            // id-data or id-signedData; PKCS#8 has an algorithm here, and version 0 or 1.
-            second.tag() == Tag::Sequence
-                && second.data.starts_with(b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07")
-        });
-        version.tag() == Tag::Integer && version.data == [3] && starts_with_oid
-    })
 }

@@ -147,11 +147,9 @@ pub fn read_list(
     path: &Path,
     read: impl Fn(&Path) -> io::Result<Vec<u8>>,
 ) -> Result<AddressSet, ListError> {
-    let text = read(path).and_then(|content| text_lenient(content).map_err(io::Error::other));
-    let text = text.map_err(|source| {
-        let path = path.to_owned();
-        ListError::Read { path, source }
-    })?;
+    let unreadable = |source| ListError::Read { path: path.to_owned(), source };
+    let content = read(path).map_err(unreadable)?;
+    let text = text_lenient(&content).map_err(|error| unreadable(io::Error::other(error)))?;
     let addresses = address_list::parse(&text).map_err(|mistakes| {
         let path = path.to_owned();
         ListError::Entries { path, mistakes }

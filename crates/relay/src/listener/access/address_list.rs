@@ -67,7 +67,6 @@ impl std::error::Error for InvalidLines {}
 
 /// Parses a list. One invalid line rejects the whole list, because it may be the one that matters.
 pub(super) fn parse(text: &str) -> Result<AddressSet, InvalidList> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut invalid = InvalidLines::default();
     let entries = encoding::lines(text).zip(1..).filter_map(|(line, number)| {
         let entry = line.split(['#', ';']).next().unwrap_or_default().trim();
@@ -95,7 +94,8 @@ mod tests {
 
     #[test]
     fn comments_and_whitespace_around_an_entry_are_ignored() {
-        let text = "\u{feff}10.0.0.5/8\r\n\r\n# 1.1.1.1\n \t192.0.2.7 \t; a camera\n;\n2001:db8::/32#all\r\n::1";
+        let text =
+            "10.0.0.5/8\r\n\r\n# 1.1.1.1\n \t192.0.2.7 \t; a camera\n;\n2001:db8::/32#all\r\n::1";
         let set = parse(text).unwrap();
         assert_eq!(set.ranges(), 4);
         for address in ["10.255.0.1", "192.0.2.7", "2001:db8:1::", "::1"] {

@@ -1,0 +1,153 @@
+//! The sections of a PEM text (RFC 7468), each with its line.
+//!
+//! Libraries skip what is not a clean section, and a skipped revocation list admits revoked
+//! devices. So the library gets the text from each BEGIN to the next, and has to return a section.
+
+use super::report::FileReport;
+use tidegate_runtime::encoding;
+
+/// How a section begins. The dashes of a certificate or a list may be damaged, as by a word
+/// processor.
+const BEGINS: [&str; 3] = ["-----BEGIN", "BEGIN CERTIFICATE", "BEGIN X509 CRL"];
+
+const END: &str = "-----END ";
+
+/// What stands between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
+#[derive(Debug)]
+pub(crate) struct PemSection {
+    /// `CERTIFICATE`, `PRIVATE KEY` and so on.
+    pub(crate) label: String,
+    /// The line of its BEGIN, from 1.
+    pub(crate) line: usize,
+    /// Whether it has the header `Proc-Type: 4,ENCRYPTED` (RFC 1421 §4.6.1.1).
+    pub(crate) is_encrypted: bool,
+    pub(crate) der: Vec<u8>,
+}
+
+/// All sections that are not commented out. `None`: one is damaged, which has been reported.
+pub(super) fn read(text: &str, file: &mut FileReport<'_>) -> Option<Vec<PemSection>> {
+    // The library's errors can quote a line of a key.
+    const DAMAGED: &str = "a PEM section is damaged or cut off; it needs a BEGIN line, base64 without empty lines, an END line and a line break";
+    let mut sections = Vec::new();
+    let mut line = 1;
+    for part in parts(text) {
+        let first = encoding::lines(part).next().unwrap_or_default();
+        let is_comment = first.trim_start_matches([' ', '\t', '\u{feff}']).starts_with(['#', ';']);
+        // The library would return only the first of two sections.
+        if part.matches(END).count() > usize::from(is_begin(first))
+            || first.matches(BEGINS[0]).count() > 1
+        {
+            return file
+                .mistake(Some(line), "a PEM section here or below lacks a BEGIN line of its own");
+        }
+        if is_begin(first) && is_comment {
+            file.warning(Some(line), "ignoring a section that is commented out");
+        } else if is_begin(first) {
+            let Some(section) = pem::parse(part).ok().filter(|one| !one.contents().is_empty())
+            else {
+                return file.mistake(Some(line), DAMAGED);
+            };
+            let label = section.tag().to_owned();
+            let is_encrypted = section.headers().get("Proc-Type") == Some("4,ENCRYPTED");
+            sections.push(PemSection { label, line, is_encrypted, der: section.into_contents() });
+        }
+        line += part.matches(['\n', '\r']).count() - part.matches("\r\n").count();
+    }
+    Some(sections)
+}
+
+/// Cuts a text in front of each line with a BEGIN.
+fn parts(text: &str) -> Vec<&str> {
+    let mut parts = Vec::new();
+    let (mut start, mut end) = (0, 0);
+    for line in text.split_inclusive(['\n', '\r']) {
+        if is_begin(line) {
+            parts.push(&text[start..end]);
+            start = end;
+        }
+        end += line.len();
+    }
+    parts.push(&text[start..]);
+    parts
+}
+
+fn is_begin(line: &str) -> bool {
+    BEGINS.iter().any(|begin| line.contains(begin))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::report::TlsReport;
+    use proptest::prelude::*;
+
+    const A: &str = "-----BEGIN X509 CRL-----\nAQID\n-----END X509 CRL-----\n";
+    const B: &str = "-----BEGIN CERTIFICATE-----\nBAUG\nBwgJ\n-----END CERTIFICATE-----\n";
+
+    /// The line and the first byte of each section, and the report.
+    fn found(text: &str) -> (Option<Vec<(usize, u8)>>, TlsReport) {
+        let mut report = TlsReport::default();
+        let mut file = FileReport { key: "crl".into(), path: "a".as_ref(), report: &mut report };
+        let sections = read(text, &mut file);
+        (sections.map(|all| all.iter().map(|one| (one.line, one.der[0])).collect()), report)
+    }
+
+    #[test]
+    fn line_ends_indentation_marks_and_text_around_sections_change_nothing() {
+        let both = [A, B].concat();
+        for text in [
+            both.clone(),
+            both.trim_end().to_owned(),
+            both.replace('\n', "\r\n"),
+            both.replace('\n', "\r"),
+            both.replace('\n', " \t\n  "),
+            format!("{A}\u{feff}{B}"),
+            format!("{both}\n# -- BEGIN of nothing --\nsubject=CN = x--y\n"),
+        ] {
+            assert_eq!(found(&text), (Some(vec![(1, 1), (4, 4)]), TlsReport::default()), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_damaged_section_is_a_mistake_wherever_it_stands() {
+        for damaged in [
+            A.replace("-----END X509 CRL-----\n", ""),
+            A.replace("-----BEGIN X509 CRL-----\n", ""),
+            A.replace("END X509 CRL", "END CERTIFICATE"),
+            A.replace("AQID\n", ""),
+            A.replace("AQID", "AQ!D"),
+            A.replace("AQID", "AQID\n\nAQID"),
+            A.replace("-----", "----"),
+            A.replace("-----", "\u{2014}"),
+            A.replace('\n', "\\n") + "\n",
+            A.trim_end().to_owned() + A,
+            format!("{} {A}", A.replace('\n', " ")),
+        ] {
+            for text in [damaged.clone(), format!("{damaged}{B}"), format!("{B}{damaged}")] {
+                let (sections, report) = found(&text);
+                assert_eq!((sections, report.mistakes.len()), (None, 1), "{text}");
+                assert!(!report.mistakes[0].message.contains("AQ"), "{report:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_section_that_is_commented_out_is_left_out_with_a_warning() {
+        for commented in [format!("#{A}"), format!("; {}\n", A.trim_end().replace('\n', "\n; "))] {
+            let (sections, report) = found(&(commented + B));
+            assert_eq!((sections, report.warnings[0].line), (Some(vec![(4, 4)]), Some(1)));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_text_is_refused_unless_each_begin_gives_a_section(
+            text in "(-----BEGIN A-----|-----END A-----|-----BEGIN |AQID|\n|\r| |é|\
+                     -----BEGIN A-----\nAQID\n-----END A-----\n){0,8}",
+        ) {
+            if let (Some(sections), _) = found(&text) {
+                prop_assert_eq!(sections.len(), text.matches("-----BEGIN").count());
+            }
+        }
+    }
+}
