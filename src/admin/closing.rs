@@ -8,7 +8,7 @@ use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::MemberResponse;
 use tidegate_api::route::FORCE;
 use tidegate_runtime::local_ports::LocalPorts;
-use tidegate_tier::members::view::is_old_process;
+use tidegate_tier::members::old_processes::is_old_process;
 use tidegate_tier::orders::resolve::OrderRequest;
 use tidegate_tier::ports::room::may_lack_ports;
 

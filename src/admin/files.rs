@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidegate_api::member_reply::FilesReply;
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::MemberResponse;
-use tidegate_tier::members::view::is_old_process;
+use tidegate_tier::members::old_processes::is_old_process;
 use tokio::time::{Instant, timeout_at};
 
 /// The longest wait for the members to load their files. A request may take 5 s, of which the

@@ -8,7 +8,8 @@ use anyhow::{bail, ensure};
 use tidegate_api::lenient::Lenient;
 use tidegate_api::orders::MemberCountView;
 use tidegate_api::views::{MemberView, MembersView};
-use tidegate_tier::members::view::{MemberState, is_old_process};
+use tidegate_tier::members::old_processes::is_old_process;
+use tidegate_tier::members::view::MemberState;
 use tidegate_tier::problems::{ProblemCause, Severity};
 
 /// Whether a command can succeed without this member: it has ended, no seed stands for it, or it is

@@ -22,7 +22,8 @@ use tidegate_runtime::encoding::terminal_safe;
 use tidegate_tier::closing::brake::FIRST_CLIENTS;
 use tidegate_tier::closing::job::JobCause;
 use tidegate_tier::health::snapshot::EndpointState;
-use tidegate_tier::members::view::{MemberState, is_old_process};
+use tidegate_tier::members::old_processes::is_old_process;
+use tidegate_tier::members::view::MemberState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

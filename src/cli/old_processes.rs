@@ -6,7 +6,8 @@ use super::output::plain;
 use anyhow::ensure;
 use tidegate_api::closing::{ClosingMemberView, ClosingView, OldProcessView};
 use tidegate_api::orders::MemberCountView;
-use tidegate_tier::members::view::{MemberState, is_old_process};
+use tidegate_tier::members::old_processes::is_old_process;
+use tidegate_tier::members::view::MemberState;
 
 /// Fails unless all old processes of the tier answer. `counts`: the answers to the command itself.
 pub(super) fn require_reached(client: &Client, counts: &[MemberCountView]) -> anyhow::Result<()> {

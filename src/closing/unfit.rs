@@ -14,7 +14,7 @@ use tidegate_tier::closing::unfit::{
 };
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointSnapshot;
-use tidegate_tier::members::view::is_old_process;
+use tidegate_tier::members::old_processes::is_old_process;
 use tidegate_tier::problems::{Problem, ProblemCause, Severity};
 
 type Emptying = Result<Vec<EndpointId>, UnfitObstacle>;

@@ -11,7 +11,8 @@ use tidegate_api::members::{MemberResponse, PendingResponses};
 use tidegate_api::orders::ReloadOrder;
 use tidegate_gossip::exchange::REPLY_TIMEOUT;
 use tidegate_gossip::{Cluster, InquiryReply, QueryPurpose};
-use tidegate_tier::members::view::{Member, MemberState, is_old_process_of};
+use tidegate_tier::members::old_processes::is_old_process_of;
+use tidegate_tier::members::view::{Member, MemberState};
 
 /// A member replies to a reload only when it has read its files.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(4);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tidegate_runtime::units::parse_duration;
-use tidegate_tier::members::view::is_old_process;
+use tidegate_tier::members::old_processes::is_old_process;
 
 /// The valid query keys, for error messages.
 pub const QUERY: &str = "?tier&span=1h&points=120";

@@ -9,7 +9,7 @@ use crate::running::cluster_link::ClusterLink;
 use std::net::SocketAddr;
 use tidegate_gossip::{Cluster, ClusterError, Seed, Settings};
 use tidegate_runtime::tasks::Tasks;
-use tidegate_tier::members::view::old_process_prefix;
+use tidegate_tier::members::old_processes::old_process_prefix;
 
 /// A second membership of this process, with a socket of its own.
 pub(crate) struct OldMember {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidegate_brokers::pool::Pool;
 use tidegate_tier::health::peer_reports::PeerReports;
 use tidegate_tier::health::probe_sharing::ProberSet;
-use tidegate_tier::members::view::is_old_process;
+use tidegate_tier::members::old_processes::is_old_process;
 use tidegate_tier::orders::named::DrainMover;
 use tokio::sync::watch;
 use tokio::time::Instant;
