@@ -1,5 +1,6 @@
-//! Text in aligned columns, some of them for wide terminals only.
+//! Chooses the columns of a command's [`Table`], some of them for wide terminals only.
 
+use super::table::{Cell, StyledText, Table, Tone};
 use std::fmt::Write as _;
 
 /// Which columns are shown.
@@ -27,45 +28,41 @@ impl From<Width> for TableStyle {
 }
 
 /// Green: no action needed; yellow: check it; red: act. The codes are those of ECMA-48 §8.3.117.
-fn color(state: &str) -> Option<&'static str> {
-    match state {
-        "up" | "alive" => Some("32"),
-        "unproven" | "degraded" | "half_open" | "draining" | "full" | "indirect" | "leaving" => {
-            Some("33")
-        }
-        "down" | "ejected" | "lost" | "missing" | "deaf" => Some("31"),
-        _ => None,
-    }
+fn colored((text, tone): StyledText) -> String {
+    let code = match tone {
+        Tone::Good => 32,
+        Tone::Warning => 33,
+        Tone::Bad => 31,
+        Tone::Plain | Tone::Heading | Tone::Title => return text,
+    };
+    format!("\x1b[{code}m{text}\x1b[0m")
 }
 
-/// A table of `rows`, built column by column. Widths are counted in characters, so wide glyphs
-/// would be misaligned; names contain none.
+/// A table of `rows`, built column by column.
 pub(super) struct Columns<'r, T> {
     rows: Vec<&'r T>,
     style: TableStyle,
-    /// The heading, and a line for each row.
-    lines: Vec<String>,
+    table: Table,
 }
 
 impl<'r, T> Columns<'r, T> {
     pub(super) fn new(rows: impl IntoIterator<Item = &'r T>, style: impl Into<TableStyle>) -> Self {
-        let rows: Vec<_> = rows.into_iter().collect();
-        Self { lines: vec![String::new(); 1 + rows.len()], rows, style: style.into() }
+        Self { rows: rows.into_iter().collect(), style: style.into(), table: Table::default() }
     }
 
     /// Adds a column. `>` before its heading aligns it to the right.
-    pub(super) fn column(self, heading: &str, cell: impl Fn(&T) -> String) -> Self {
+    pub(super) fn column(self, heading: &'static str, cell: impl Fn(&T) -> String) -> Self {
         self.column_if(true, heading, cell)
     }
 
     /// Adds a column to a wide table.
-    pub(super) fn wide(self, heading: &str, cell: impl Fn(&T) -> String) -> Self {
+    pub(super) fn wide(self, heading: &'static str, cell: impl Fn(&T) -> String) -> Self {
         let is_wide = self.style.width == Width::Wide;
         self.column_if(is_wide, heading, cell)
     }
 
     /// Adds a column to a wide table, and to a narrow one unless all its values are equal.
-    pub(super) fn if_different(self, heading: &str, cell: impl Fn(&T) -> String) -> Self {
+    pub(super) fn if_different(self, heading: &'static str, cell: impl Fn(&T) -> String) -> Self {
         let differs = self.rows.windows(2).any(|pair| cell(pair[0]) != cell(pair[1]));
         let is_shown = differs || self.style.width == Width::Wide;
         self.column_if(is_shown, heading, cell)
@@ -74,34 +71,30 @@ impl<'r, T> Columns<'r, T> {
     pub(super) fn column_if(
         self,
         is_shown: bool,
-        heading: &str,
+        heading: &'static str,
         cell: impl Fn(&T) -> String,
     ) -> Self {
         if is_shown { self.with_column(heading, &cell) } else { self }
     }
 
     /// `dyn`, so that this is not compiled again for each column.
-    fn with_column(mut self, heading: &str, cell: &dyn Fn(&T) -> String) -> Self {
-        let name = heading.trim_start_matches('>');
-        let cells = self.rows.iter().map(|row| cell(row));
-        let cells: Vec<_> = [name.to_owned()].into_iter().chain(cells).collect();
-        let width = cells.iter().map(|cell| cell.chars().count()).max().unwrap_or(0);
-        for (line, cell) in self.lines.iter_mut().zip(cells) {
-            // Escape sequences take no space, so the padding is computed from the plain text.
-            let padding = " ".repeat(width - cell.chars().count());
-            let cell = match color(&cell).filter(|_| self.style.colors && name == "STATE") {
-                Some(code) => format!("\x1b[{code}m{cell}\x1b[0m"),
-                None => cell,
-            };
-            let (left, right) =
-                if heading.starts_with('>') { (padding, cell) } else { (cell, padding) };
-            line.extend([&*left, &*right, "  "]);
-        }
+    fn with_column(mut self, heading: &'static str, cell: &dyn Fn(&T) -> String) -> Self {
+        let is_colored = self.style.colors && heading == "STATE";
+        let cells = self.rows.iter().map(|row| {
+            let text = cell(row);
+            let tone = if is_colored { Tone::of_state(&text) } else { Tone::Plain };
+            Cell::uncut(text, tone)
+        });
+        self.table.column(heading, cells.collect());
         self
     }
 
     pub(super) fn print(&self) -> String {
-        self.lines.iter().flat_map(|line| [line.trim_end(), "\n"]).collect()
+        let mut out = String::new();
+        for line in self.table.full_lines() {
+            writeln!(out, "{}", line.into_iter().map(colored).collect::<String>().trim_end()).ok();
+        }
+        out
     }
 }
 

@@ -7,6 +7,7 @@ mod events;
 mod levelling;
 mod name;
 mod orders;
+pub(crate) mod table;
 mod tables;
 
 pub(crate) use cell::{bytes, listed, milliseconds, plain, rate, span};

@@ -1,7 +1,7 @@
 //! Rates and plots from the responses of `/api/v1/history`.
 
-use super::table::{Cell, StyledText, Tone, display_width, sparkline};
 use crate::cli::output::rate;
+use crate::cli::output::table::{Cell, StyledText, Tone, display_width, sparkline};
 use tidegate_api::history::{HistoryView, InstanceHistory, Series};
 
 /// Width of a plot in a table.

@@ -9,11 +9,11 @@ mod history;
 mod queries;
 mod screen;
 mod sections;
-mod table;
 mod terminal;
 
 use super::print_line;
 use super::remote::AdminArgs;
+use crate::cli::output::table::{StyledText, Tone};
 use anyhow::bail;
 use clap::Args;
 use queries::TopResponses;
@@ -21,7 +21,6 @@ use sections::{PROBLEMS_SHOWN, TopSection, summary};
 use serde_json::Value;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
-use table::{StyledText, Tone};
 use tidegate_runtime::encoding::terminal_safe;
 
 /// Rows of each section that `--once` prints.

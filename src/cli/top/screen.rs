@@ -4,8 +4,8 @@
 use super::history::plots;
 use super::queries::{PollUpdate, TopQuery, TopResponses};
 use super::sections::{PROBLEMS_SHOWN, TopSection, summary};
-use super::table::{StyledText, Tone, TopTable, clip, cut, display_width};
 use crate::cli::api_client::ClientError;
+use crate::cli::output::table::{StyledText, Table, Tone, clip, cut, display_width};
 use crate::cli::output::{clock, plain};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use std::fmt::Write as _;
@@ -269,13 +269,7 @@ impl Screen {
         out
     }
 
-    fn title(
-        &self,
-        index: usize,
-        table: &TopTable,
-        hidden: usize,
-        width: usize,
-    ) -> Vec<StyledText> {
+    fn title(&self, index: usize, table: &Table, hidden: usize, width: usize) -> Vec<StyledText> {
         let section = TopSection::ALL[index];
         let mark = if index == self.chosen { '>' } else { ' ' };
         let (name, nothing, _) = section.parts();
@@ -304,7 +298,7 @@ impl Screen {
 /// A section before it is known how many lines it gets.
 struct SectionLayout {
     index: usize,
-    table: TopTable,
+    table: Table,
     /// Rows that only the section alone shows.
     left_out: usize,
     lines: Vec<Vec<StyledText>>,

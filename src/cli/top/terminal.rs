@@ -3,8 +3,8 @@
 
 use super::queries::Poller;
 use super::screen::{KeyAction, Screen};
-use super::table::{StyledText, Tone};
 use crate::cli::api_client::Client;
+use crate::cli::output::table::{StyledText, Tone};
 use anyhow::{Context as _, bail};
 use ratatui::Frame;
 use ratatui::crossterm::event::{self, Event, KeyEventKind};

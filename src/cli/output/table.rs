@@ -1,7 +1,7 @@
-//! Rows of text in columns, for the screen and for `--once`. A column that has no values is left
-//! out, and those that matter least make room when the terminal is narrow.
+//! Rows of text in columns, for all commands. On the screen of `top`, a column that has no values
+//! is left out, and those that matter least make room when the terminal is narrow.
 
-use crate::cli::output::plain;
+use super::plain;
 use ratatui::text::Span;
 use std::cmp::Ordering;
 use std::fmt::Display;
@@ -18,7 +18,7 @@ const LAST_MIN: usize = 12;
 
 /// What a value means. The text says the same: colours only make it quicker to find.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Tone {
+pub(crate) enum Tone {
     #[default]
     Plain,
     Good,
@@ -30,18 +30,30 @@ pub(super) enum Tone {
     Title,
 }
 
+impl Tone {
+    /// The tone for the state of an endpoint or a member. States of later releases are warnings.
+    pub(crate) fn of_state(state: &impl Display) -> Self {
+        match state.to_string().as_str() {
+            "up" | "alive" => Self::Good,
+            "down" | "ejected" | "lost" | "missing" | "deaf" => Self::Bad,
+            "vanished" | "gone" | "removed" | "" => Self::Plain,
+            _ => Self::Warning,
+        }
+    }
+}
+
 /// One value of a row.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Cell {
-    pub(super) text: String,
-    pub(super) tone: Tone,
+pub(crate) struct Cell {
+    pub(crate) text: String,
+    pub(crate) tone: Tone,
     /// For sorting.
     number: Option<f64>,
 }
 
 impl Cell {
     /// Text of any origin, without control characters.
-    pub(super) fn text(value: &(impl Display + ?Sized)) -> Self {
+    pub(crate) fn text(value: &(impl Display + ?Sized)) -> Self {
         let mut text = plain(value);
         if let Some((end, _)) = text.char_indices().nth(CHARS_MAX) {
             text.truncate(end);
@@ -50,23 +62,28 @@ impl Cell {
         Self { text, tone: Tone::Plain, number: None }
     }
 
-    pub(super) fn count(count: u64) -> Self {
+    /// Text that is not cut. It must have no control characters.
+    pub(super) const fn uncut(text: String, tone: Tone) -> Self {
+        Self { text, tone, number: None }
+    }
+
+    pub(crate) fn count(count: u64) -> Self {
         Self::whole(Some(count), |count| count.to_string())
     }
 
     /// [`Self::number`] for a whole number.
-    pub(super) fn whole(number: Option<u64>, written: impl FnOnce(u64) -> String) -> Self {
+    pub(crate) fn whole(number: Option<u64>, written: impl FnOnce(u64) -> String) -> Self {
         let text = number.map_or_else(|| "-".to_owned(), written);
         Self { text, tone: Tone::Plain, number: number.map(|number| number as f64) }
     }
 
     /// `written` is what people read, `number` what rows are sorted by.
-    pub(super) fn number(number: Option<f64>, written: impl FnOnce(f64) -> String) -> Self {
+    pub(crate) fn number(number: Option<f64>, written: impl FnOnce(f64) -> String) -> Self {
         let text = number.map_or_else(|| "-".to_owned(), written);
         Self { text, tone: Tone::Plain, number }
     }
 
-    pub(super) fn with(self, tone: Tone) -> Self {
+    pub(crate) fn with(self, tone: Tone) -> Self {
         Self { tone, ..self }
     }
 
@@ -83,7 +100,7 @@ impl Cell {
 
 /// `>` before the name aligns a column to the right.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Column {
+pub(crate) struct Column {
     name: &'static str,
     /// Columns with the highest number are dropped first when the terminal is narrow; those with 0
     /// stay.
@@ -101,48 +118,57 @@ impl Column {
 }
 
 /// Text in one tone.
-pub(super) type StyledText = (String, Tone);
+pub(crate) type StyledText = (String, Tone);
 
 /// The rows of one section.
 #[derive(Clone, Debug, Default)]
-pub(super) struct TopTable {
+pub(crate) struct Table {
     columns: Vec<Column>,
     rows: Vec<Vec<Cell>>,
     /// Other columns make room until the last one has this width.
     last_width: usize,
 }
 
-impl TopTable {
-    pub(super) fn new<const N: usize>(columns: [(&'static str, u8); N]) -> Self {
+impl Table {
+    pub(crate) fn new<const N: usize>(columns: [(&'static str, u8); N]) -> Self {
         let columns = columns.map(|(name, drop_priority)| Column { name, drop_priority });
         Self { columns: columns.into(), rows: Vec::new(), last_width: LAST_MIN }
     }
 
-    pub(super) fn with_last_width(self, last_width: usize) -> Self {
+    pub(crate) fn with_last_width(self, last_width: usize) -> Self {
         Self { last_width, ..self }
     }
 
     /// Keeps the first rows, and returns the number of the others.
-    pub(super) fn truncate(&mut self, rows: usize) -> usize {
+    pub(crate) fn truncate(&mut self, rows: usize) -> usize {
         self.rows.drain(rows.min(self.rows.len())..).count()
     }
 
     /// Whether a value is bad.
-    pub(super) fn has_bad(&self) -> bool {
+    pub(crate) fn has_bad(&self) -> bool {
         self.rows.iter().flatten().any(|cell| cell.tone == Tone::Bad)
     }
 
-    pub(super) fn row<const N: usize>(&mut self, cells: [Cell; N]) {
+    pub(crate) fn row<const N: usize>(&mut self, cells: [Cell; N]) {
         debug_assert_eq!(N, self.columns.len());
         self.rows.push(cells.into());
     }
 
-    pub(super) const fn len(&self) -> usize {
+    /// Adds a column, with a cell for each row.
+    pub(super) fn column(&mut self, name: &'static str, cells: Vec<Cell>) {
+        self.columns.push(Column { name, drop_priority: 0 });
+        self.rows.resize(cells.len(), Vec::new());
+        for (row, cell) in self.rows.iter_mut().zip(cells) {
+            row.push(cell);
+        }
+    }
+
+    pub(crate) const fn len(&self) -> usize {
         self.rows.len()
     }
 
     /// Columns that have values, by which the rows can be sorted.
-    pub(super) fn names(&self) -> Vec<&'static str> {
+    pub(crate) fn names(&self) -> Vec<&'static str> {
         let names = self.columns.iter().map(|column| column.title());
         names
             .enumerate()
@@ -152,7 +178,7 @@ impl TopTable {
     }
 
     /// Rows that are equal in this column keep their order.
-    pub(super) fn sort(&mut self, name: &str) {
+    pub(crate) fn sort(&mut self, name: &str) {
         let mut columns = self.columns.iter();
         if let Some(index) = columns.position(|column| column.title() == name) {
             self.rows.order_by(|one, other| one[index].order(&other[index]));
@@ -160,7 +186,7 @@ impl TopTable {
     }
 
     /// Keeps the rows that contain this text, in lower case, in any column.
-    pub(super) fn filter(&mut self, text: &str) {
+    pub(crate) fn filter(&mut self, text: &str) {
         if !text.is_empty() {
             let has = |cell: &Cell| cell.text.to_lowercase().contains(text);
             self.rows.retain(|row| row.iter().any(has));
@@ -173,18 +199,35 @@ impl TopTable {
 
     /// The heading and each row. `width`: of the terminal; none: as wide as the texts. The last
     /// column of a row takes up to `row_lines` lines before it is cut.
-    pub(super) fn lines(&self, width: Option<usize>, row_lines: usize) -> Vec<Vec<StyledText>> {
+    pub(crate) fn lines(&self, width: Option<usize>, row_lines: usize) -> Vec<Vec<StyledText>> {
         if self.rows.is_empty() {
             return Vec::new();
         }
         let shown = self.fitted(width);
-        let names = self.columns.iter().map(|column| {
-            let text = column.title().to_owned();
-            Cell { text, tone: Tone::Heading, number: None }
-        });
-        let heading: Vec<_> = names.collect();
+        let heading = self.heading();
         let rows = [&heading].into_iter().chain(&self.rows);
         rows.flat_map(|row| self.row_lines(row, &shown, width, row_lines)).collect()
+    }
+
+    /// The heading and each row, with all columns.
+    pub(super) fn full_lines(&self) -> Vec<Vec<StyledText>> {
+        let widths = (0..self.columns.len()).map(|index| (index, self.width_of(index)));
+        let shown: Vec<_> = widths.collect();
+        [&self.heading()]
+            .into_iter()
+            .chain(&self.rows)
+            .map(|row| self.line(row, &shown, None))
+            .collect()
+    }
+
+    fn heading(&self) -> Vec<Cell> {
+        let cell = |column: &Column| Cell::uncut(column.title().to_owned(), Tone::Heading);
+        self.columns.iter().map(cell).collect()
+    }
+
+    fn width_of(&self, column: usize) -> usize {
+        let texts = self.rows.iter().map(|row| display_width(&row[column].text));
+        texts.fold(self.columns[column].title().len(), usize::max)
     }
 
     fn row_lines(
@@ -230,14 +273,10 @@ impl TopTable {
     fn fitted(&self, width: Option<usize>) -> Vec<(usize, usize)> {
         let last = self.columns.len().saturating_sub(1);
         let mut shown = Vec::new();
-        for (index, column) in self.columns.iter().enumerate() {
-            if self.has_values(index) {
-                let texts = self.rows.iter().map(|row| display_width(&row[index].text));
-                let widest = texts.max().unwrap_or(0);
-                let is_limited = width.is_some() && index != last;
-                let widest = if is_limited { widest.min(WIDTH_MAX) } else { widest };
-                shown.push((index, widest.max(column.title().len())));
-            }
+        for index in (0..self.columns.len()).filter(|index| self.has_values(*index)) {
+            let widest = self.width_of(index);
+            let is_limited = width.is_some() && index != last;
+            shown.push((index, if is_limited { widest.min(WIDTH_MAX) } else { widest }));
         }
         let Some(width) = width else {
             return shown;
@@ -296,13 +335,13 @@ impl TopTable {
 }
 
 /// Columns that a text takes on a terminal.
-pub(super) fn display_width(text: &str) -> usize {
+pub(crate) fn display_width(text: &str) -> usize {
     Span::raw(text).width()
 }
 
 /// Cuts a text that is wider than `width`, and marks it. It cuts between words, unless the first
 /// one is too wide.
-pub(super) fn cut(text: &str, width: usize) -> String {
+pub(crate) fn cut(text: &str, width: usize) -> String {
     if display_width(text) <= width {
         return text.to_owned();
     }
@@ -325,7 +364,7 @@ pub(super) fn cut(text: &str, width: usize) -> String {
 }
 
 /// Ends a line at the edge of the screen.
-pub(super) fn clip(line: &mut Vec<StyledText>, width: usize) {
+pub(crate) fn clip(line: &mut Vec<StyledText>, width: usize) {
     let mut available = width;
     for (text, _) in &mut *line {
         if display_width(text) > available {
@@ -377,7 +416,7 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 }
 
 /// A sparkline. Its highest value fills the line; unknown values are spaces.
-pub(super) fn sparkline(values: &[Option<f64>], width: usize) -> String {
+pub(crate) fn sparkline(values: &[Option<f64>], width: usize) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     if values.is_empty() || width == 0 {
         return String::new();
@@ -399,8 +438,8 @@ pub(super) fn sparkline(values: &[Option<f64>], width: usize) -> String {
 mod tests {
     use super::*;
 
-    fn table() -> TopTable {
-        let mut table = TopTable::new([("NAME", 0), (">COUNT", 0), (">RATE", 2), ("NOTE", 1)]);
+    fn table() -> Table {
+        let mut table = Table::new([("NAME", 0), (">COUNT", 0), (">RATE", 2), ("NOTE", 1)]);
         for (name, count, rate, note) in
             [("b", 2.0, None, "short"), ("a", 10.0, None, "a note that is longer than the others")]
         {
@@ -415,7 +454,7 @@ mod tests {
         table
     }
 
-    fn texts(table: &TopTable, width: Option<usize>) -> Vec<String> {
+    fn texts(table: &Table, width: Option<usize>) -> Vec<String> {
         let line = |pieces: Vec<StyledText>| pieces.into_iter().map(|(text, _)| text).collect();
         table.lines(width, 1).into_iter().map(line).collect()
     }
@@ -435,7 +474,7 @@ mod tests {
                 assert!(display_width(&line) <= 11.max(width), "{width}: {line}");
             }
         }
-        assert!(texts(&TopTable::new([("A", 0)]), None).is_empty());
+        assert!(texts(&Table::new([("A", 0)]), None).is_empty());
     }
 
     #[test]
@@ -453,7 +492,7 @@ mod tests {
 
     #[test]
     fn rows_are_sorted_by_number_or_text_and_filtered_by_any_column() {
-        let first = |table: &TopTable| texts(table, None)[1].clone();
+        let first = |table: &Table| texts(table, None)[1].clone();
         let mut table = table();
         assert_eq!(table.names(), ["NAME", "COUNT", "NOTE"]);
         table.sort("COUNT");
