@@ -2,10 +2,7 @@
 
 use super::der::{self, SEQUENCE, SET};
 use super::files::facts::CertificateFacts;
-use super::{
-    AlpnMismatch, CipherOrder, ClientAuth, ClientSettings, CrlExpired, MinVersion, OnRevoked,
-    PairSettings, ServerSettings, TicketKeys, TlsFiles,
-};
+use super::{ClientAuth, ClientSettings, PairSettings, ServerSettings, TicketKeys, TlsFiles};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{
@@ -328,29 +325,11 @@ pub(super) fn files_of(config_key: &str, name: &str) -> PairSettings {
 
 /// `server.crt`, `server.key` and the defaults.
 pub(super) fn settings() -> ServerSettings {
-    ServerSettings {
-        pairs: vec![files_of("", "server")],
-        cert_dir: None,
-        clients: ClientSettings {
-            ca: None,
-            auth: ClientAuth::Off,
-            intermediates_max: None,
-            crl: Vec::new(),
-            crl_expired: CrlExpired::Accept,
-            // Most tests are about one list, and give the other CAs none.
-            crl_missing: crate::CrlMissing::Accept,
-            on_revoked: OnRevoked::Keep,
-        },
-        min_version: MinVersion::Tls12,
-        cipher_order: CipherOrder::Server,
-        ciphers: Vec::new(),
-        groups: Vec::new(),
-        alpn: vec!["mqtt".into()],
-        alpn_mismatch: AlpnMismatch::Refuse,
-        legacy_pool: None,
-        record_bytes_max: None,
-        tickets: TicketKeys::Local,
-    }
+    let mut settings = ServerSettings::for_https(files_of("", "server"));
+    // Most tests are about one list, and give the other CAs none.
+    settings.clients.crl_missing = crate::CrlMissing::Accept;
+    settings.alpn_mismatch = crate::AlpnMismatch::Refuse;
+    ServerSettings { alpn: vec!["mqtt".into()], tickets: TicketKeys::Local, ..settings }
 }
 
 /// The [`settings`], with client certificates verified against this CA.
