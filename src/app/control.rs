@@ -26,7 +26,7 @@ use crate::running::limits::ResourceLimits;
 use crate::running::member_queries::reload_old_processes;
 use crate::running::memory::BufferWatch;
 use crate::running::old_processes::OldProcesses;
-use crate::running::orders::file::{OrderFile, StoreErrorCollector};
+use crate::running::orders::file::{OrderFile, StoreErrorCollector, StoreState};
 use crate::running::own_sockets::OwnSockets;
 use crate::running::phase::InstancePhase;
 use crate::running::pool_set::PoolSet;
@@ -78,7 +78,7 @@ pub(crate) struct Control {
 const RELOADS_MAX: usize = 8;
 
 /// Why operators' orders could not be written to their file, updated after each attempt.
-type StoreErrorReceiver = watch::Receiver<Option<String>>;
+type StoreStateReceiver = watch::Receiver<StoreState>;
 
 type StartResult = Result<(PoolSet, Tier), StartError>;
 
@@ -86,7 +86,7 @@ type StartResult = Result<(PoolSet, Tier), StartError>;
 struct Joined {
     link: ClusterLink,
     tier: Tier,
-    store_error: Option<StoreErrorReceiver>,
+    store_state: Option<StoreStateReceiver>,
 }
 
 /// The channels between the admin API, the watches on files, and the reloads.
@@ -150,7 +150,7 @@ impl Control {
             () = signals.stops(1), if takes_over => return Err(StartError::Stopped),
             joined = self.join(&assembly, &cluster_tasks) => joined?,
         };
-        let Joined { link, tier, store_error } = joined;
+        let Joined { link, tier, store_state } = joined;
         let pools = assembly.pools.clone();
         let closer_thread =
             TaskThread::start("tidegate-closer", &tasks).map_err(StartError::Thread)?;
@@ -161,7 +161,7 @@ impl Control {
         let channels = ConfigChannels { active, drift, reloads, files };
         self.start_watches(&assembly, &channels, &tasks);
         let api =
-            self.start_api(assembly.backend(&tier, &closer), store_error, &channels, &tasks)?;
+            self.start_api(assembly.backend(&tier, &closer), store_state, &channels, &tasks)?;
         let lifecycle = assembly.lifecycle(&tier, &closer);
         let mut upgrader = assembly.upgrader(link, &tier, closer);
         // Before the first accept: banned clients already wait in the queues of inherited sockets.
@@ -228,7 +228,7 @@ impl Control {
         self.old_process = old_process;
         assembly.predecessors.inherit(inherited.predecessors);
         let file = OrderFile::of(config, self.file.as_ref().map(|(path, _)| path.as_path()));
-        let mut stored = file.as_ref().map(OrderFile::read).unwrap_or_default();
+        let (mut stored, unreadable) = file.as_ref().map(OrderFile::read).unwrap_or_default();
         stored.orders.extend(inherited.orders);
         let orders = Orders::new(&config.instance.name, Vec::new(), system_clock());
         orders.restore(stored.orders, &stored.lifted);
@@ -236,13 +236,13 @@ impl Control {
         let link = assembly.cluster_link(orders);
         let members = self.old_process.is_some().then_some(inherited.members);
         let tier = assembly.join_tier(&link, self.gossip.take(), members, tasks).await?;
-        let store_error = file.map(|file| {
-            let (store_error, failures) = watch::channel(None);
-            tasks.spawn(file.store_changes(tier.orders.view(), store_error));
+        let store_state = file.map(|file| {
+            let (store_state, failures) = watch::channel(StoreState { error: None, unreadable });
+            tasks.spawn(file.store_changes(tier.orders.view(), store_state));
             self.metrics.collector(Box::new(StoreErrorCollector(failures.clone())));
             failures
         });
-        Ok((Joined { link, tier, store_error }, names))
+        Ok((Joined { link, tier, store_state }, names))
     }
 
     fn start_name_server(
@@ -298,12 +298,12 @@ impl Control {
     fn start_api(
         &self,
         backend: InstanceBackend,
-        store_error: Option<StoreErrorReceiver>,
+        store_state: Option<StoreStateReceiver>,
         channels: &ConfigChannels,
         tasks: &Tasks,
     ) -> Result<AdminApi, StartError> {
         let backend = InstanceBackend {
-            store_error,
+            store_state,
             reloads: self.file.as_ref().map(|_| channels.reloads.clone()),
             file_differs: channels.drift.clone(),
             files: channels.files.clone(),

@@ -268,14 +268,31 @@ async fn any_instance_explains_a_refusal_at_accept_and_its_remedy() {
 }
 
 #[tokio::test]
+async fn a_file_of_overrides_that_cannot_be_read_stays_and_is_a_problem() {
+    const CUT: &str = r#"{ "saved_ms": 1, "orders": [{ "kind": 4, "subject": "192.0.2.0/24""#;
+    let broker = broker().await;
+    let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
+    let file = tier.folder().write("lb-0.orders.json", CUT);
+    tier.spawn(0, |_| {});
+    tier.wait_eligible(0, 1).await;
+    let top = async || run_cli(&tier, 0, &["top", "--once"]).1;
+    wait::for_value("the problem", top, |top| top.contains("lb-0.orders.json cannot be read"))
+        .await;
+    let ban = async || run_cli(&tier, 0, &["ban", "127.7.0.5"]);
+    wait::for_value("a warning", ban, |(good, output)| *good && output.contains("not stored"))
+        .await;
+    assert_eq!(std::fs::read_to_string(file).unwrap(), CUT);
+}
+
+#[tokio::test]
 async fn a_command_warns_when_its_order_cannot_be_stored() {
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
-    // A folder in place of the temporary file makes writing fail.
-    let in_the_way = tier.folder().path().join("lb-0.orders.new");
-    std::fs::create_dir(&in_the_way).unwrap();
     tier.spawn(0, |_| {});
     tier.wait_eligible(0, 1).await;
+    // A folder in place of the file makes writing fail.
+    let in_the_way = tier.folder().path().join("lb-0.orders.json");
+    std::fs::create_dir(&in_the_way).unwrap();
     let (good, output) = run_cli(&tier, 0, &["ban", "127.7.0.5"]);
     assert!(good && output.contains("warning: not stored"), "{output}");
     let line = |line: &str| line.contains("cannot be stored") && line.contains("ban 127.7.0.5");

@@ -206,7 +206,17 @@ impl InstanceBackend {
     }
 
     fn store_problem(&self) -> Option<Problem> {
-        let error = self.store_error.as_ref()?.borrow().clone()?;
+        let state = self.store_state.as_ref()?.borrow().clone();
+        if let Some(file) = state.unreadable.first() {
+            let text =
+                format!("runtime overrides and bans in {} cannot be read", file.path.display());
+            let advice = format!(
+                "repair the file and restart the instance, or move it away; it is not overwritten: {}",
+                file.error
+            );
+            return Some(Problem::new(ProblemCause::OrdersUnsaved, Severity::Warn, text, &advice));
+        }
+        let error = state.error?;
         // "FILE: No space left on device (os error 28); CONSEQUENCE". The file has another name on
         // each instance.
         let cause = error.split_once(": ").map_or(error.as_str(), |(_, cause)| cause);

@@ -14,6 +14,7 @@ use crate::release::{self, VERSION};
 use crate::running::active_config::{ConfigDrift, ConfigReceiver, ReloadRequest};
 use crate::running::fingerprint::combine;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
+use crate::running::orders::file::StoreState;
 use crate::running::phase::{InstancePhase, PhaseReceiver};
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::RunningPool;
@@ -72,7 +73,7 @@ pub(crate) struct InstanceBackend {
     pub(crate) tier: Tier,
     /// Why orders could not be written to their file, updated after each attempt; `None`: there is
     /// no file.
-    pub(crate) store_error: Option<watch::Receiver<Option<String>>>,
+    pub(crate) store_state: Option<watch::Receiver<StoreState>>,
     pub(crate) listeners: ActiveListeners,
     /// `None`: there is no file to reload.
     pub(crate) reloads: Option<mpsc::Sender<ReloadRequest>>,
@@ -336,15 +337,15 @@ impl AdminBackend for InstanceBackend {
     fn save_result(&self) -> PendingSave {
         /// A request does not wait longer than this for a disk that hangs.
         const TIMEOUT: Duration = Duration::from_secs(1);
-        let mut store_error = self.store_error.clone();
+        let mut store_state = self.store_state.clone();
         // Only the next attempt to write the file includes this order.
-        if let Some(store_error) = &mut store_error {
-            store_error.borrow_and_update();
+        if let Some(store_state) = &mut store_state {
+            store_state.borrow_and_update();
         }
         Box::pin(async move {
-            let mut store_error = store_error?;
-            tokio::time::timeout(TIMEOUT, store_error.changed()).await.ok();
-            store_error.borrow().clone()
+            let mut store_state = store_state?;
+            tokio::time::timeout(TIMEOUT, store_state.changed()).await.ok();
+            store_state.borrow().error.clone()
         })
     }
 

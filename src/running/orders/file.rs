@@ -1,10 +1,13 @@
 //! Stores operators' orders in a file, so that they survive a restart of all instances at once.
 //! Each member stores the orders of all.
+//!
+//! A file that cannot be read is never overwritten, because its orders may exist nowhere else.
 
 use crate::config::Config;
 use crate::running::folders::folder;
 use serde::{Deserialize, Serialize};
 use std::io;
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,22 +48,38 @@ pub(crate) struct SavedOrders {
     pub(crate) lifted: LiftedOrders,
 }
 
+/// A file whose orders are not in force.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct UnreadableFile {
+    pub(crate) path: PathBuf,
+    pub(crate) error: String,
+}
+
+/// What is wrong with the stored orders.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoreState {
+    /// The error of the last attempt to write.
+    pub(crate) error: Option<String>,
+    /// The files that could not be read at the start, until they are moved away.
+    pub(crate) unreadable: Vec<UnreadableFile>,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct OrderFile {
     path: PathBuf,
     cluster: Option<String>,
 }
 
-/// Exports whether the orders are stored. The channel has the error of the last attempt, if any.
+/// Exports whether the orders are stored.
 #[derive(Debug)]
-pub(crate) struct StoreErrorCollector(pub(crate) watch::Receiver<Option<String>>);
+pub(crate) struct StoreErrorCollector(pub(crate) watch::Receiver<StoreState>);
 
 impl Collector for StoreErrorCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
         Families::new(encoder).gauge(
             "tidegate_orders_unstored",
             "1 while runtime overrides cannot be stored, for example on a full disk",
-            [([], i64::from(self.0.borrow().is_some()))],
+            [([], i64::from(self.0.borrow().error.is_some()))],
         )
     }
 }
@@ -89,73 +108,96 @@ impl OrderFile {
 
     /// Reads the orders stored by earlier runs of this instance, and by other members that used
     /// this folder.
-    pub(crate) fn read(&self) -> SavedOrders {
-        let entries = self.path.parent().map(std::fs::read_dir);
+    pub(crate) fn read(&self) -> (SavedOrders, Vec<UnreadableFile>) {
+        let entries = self.cluster.as_ref().and(self.path.parent()).map(std::fs::read_dir);
         let entries = entries.into_iter().flatten().flatten().flatten();
-        let files = entries.map(|entry| entry.path());
-        let files = files.filter(|path| path.to_string_lossy().ends_with(SUFFIX));
+        let others = entries.map(|entry| entry.path());
+        let others =
+            others.filter(|path| path.to_string_lossy().ends_with(SUFFIX) && *path != self.path);
         let mut all = SavedOrders::default();
-        for saved in files.filter_map(|path| self.read_one(&path)) {
-            all.orders.extend(saved.orders);
-            all.lifted.extend(&saved.lifted);
+        let mut unreadable = Vec::new();
+        for path in [self.path.clone()].into_iter().chain(others) {
+            match load(&path) {
+                Ok(Some(saved)) if self.applies(&path, &saved) => {
+                    all.orders.extend(saved.orders);
+                    all.lifted.extend(&saved.lifted);
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::warn!(file = %path.display(), %error, "cannot read runtime overrides");
+                    unreadable.push(UnreadableFile { path, error: error.to_string() });
+                }
+            }
         }
-        all
+        (all, unreadable)
     }
 
-    fn read_one(&self, path: &Path) -> Option<SavedOrders> {
-        let file = path.display();
-        let text = match files::read(path, LIST_BYTES_MAX) {
-            Ok(text) => text,
-            Err(error) => {
-                tracing::warn!(%file, %error, "cannot read runtime overrides");
-                return None;
-            }
-        };
-        let saved = match serde_json::from_slice::<SavedOrders>(&text) {
-            Ok(saved) => saved,
-            Err(error) => {
-                tracing::warn!(%file, %error, "ignoring an invalid file of runtime overrides");
-                return None;
-            }
-        };
-        let (is_own, is_alone) = (path == self.path, self.cluster.is_none());
-        if !is_own && (is_alone || saved.cluster != self.cluster) {
-            return None;
+    fn applies(&self, path: &Path, saved: &SavedOrders) -> bool {
+        let is_own = path == self.path;
+        if !is_own && saved.cluster != self.cluster {
+            return false;
         }
         // Without a cluster, no other member can have revoked the orders. Old files are not
         // deleted, because the clock may be wrong.
-        if is_alone || saved.saved_ms.saturating_add(RETENTION_MS) >= wall_ms() {
-            return Some(saved);
+        if self.cluster.is_none() || saved.saved_ms.saturating_add(RETENTION_MS) >= wall_ms() {
+            return true;
         }
         // Old files of other containers are normal.
         if is_own {
-            tracing::warn!(%file, "ignoring runtime overrides: the file is older than a week, and they may have been revoked since");
+            tracing::warn!(file = %path.display(), "ignoring runtime overrides: the file is older than a week, and they may have been revoked since");
         }
-        None
+        false
     }
 
-    /// Replaces the file atomically.
-    fn write(&self, orders: Vec<Order>, lifted: LiftedOrders) -> io::Result<()> {
+    /// Replaces the file atomically. `is_unread`: it could not be read at the start, so it stays even
+    /// if it has been repaired since.
+    fn write(&self, orders: Vec<Order>, lifted: LiftedOrders, is_unread: bool) -> io::Result<()> {
+        if !load(&self.path).is_ok_and(|saved| saved.is_none() || !is_unread) {
+            return Err(io::Error::other(
+                "the file could not be read, and stays until it is moved away",
+            ));
+        }
         let saved =
             SavedOrders { cluster: self.cluster.clone(), saved_ms: wall_ms(), orders, lifted };
         // Bans name clients and have the operators' reasons, which the API shows only to some.
         files::write_private(&self.path, &serde_json::to_vec_pretty(&saved)?, true)
     }
 
-    /// Writes the orders after each change. After each attempt, `store_error` gets the error, if
-    /// any.
+    /// Drops the files that have been moved away, or that their own instance has replaced.
+    fn still_unreadable(&self, mut files: Vec<UnreadableFile>) -> Vec<UnreadableFile> {
+        files.retain(|file| match load(&file.path) {
+            Ok(saved) => saved.is_some() && file.path == self.path,
+            Err(_) => true,
+        });
+        files
+    }
+
+    /// Writes the orders after each change, and updates `state` after each attempt.
     pub(crate) async fn store_changes(
         self,
         mut view: watch::Receiver<Arc<OrdersView>>,
-        store_error: watch::Sender<Option<String>>,
+        state: watch::Sender<StoreState>,
     ) {
         let mut written = Arc::clone(&view.borrow_and_update().all);
         let mut has_failed = false;
         let mut refresh = tokio::time::interval(REFRESH);
+        let mut recheck = tokio::time::interval(RETRY_INTERVAL);
         loop {
+            let unreadable = state.borrow().unreadable.clone();
+            let is_unread = unreadable.iter().any(|file| file.path == self.path);
             let is_due = tokio::select! {
                 changed = view.changed() => if changed.is_ok() { false } else { return },
                 _ = refresh.tick() => true,
+                _ = recheck.tick(), if !unreadable.is_empty() => {
+                    let file = self.clone();
+                    let check = tokio::task::spawn_blocking(move || file.still_unreadable(unreadable));
+                    if let Ok(left) = check.await {
+                        state.send_if_modified(|state| {
+                            std::mem::replace(&mut state.unreadable, left) != state.unreadable
+                        });
+                    }
+                    continue;
+                }
             };
             let now = Arc::clone(&view.borrow_and_update());
             let (orders, lifted) = (Arc::clone(&now.all), now.lifted.clone());
@@ -165,8 +207,9 @@ impl OrderFile {
             let before = std::mem::replace(&mut written, Arc::clone(&orders));
             let file = self.clone();
             // A file system that hangs only blocks this thread, and the exit for one second.
-            let write =
-                tokio::task::spawn_blocking(move || file.write(Vec::clone(&orders), lifted));
+            let write = tokio::task::spawn_blocking(move || {
+                file.write(Vec::clone(&orders), lifted, is_unread)
+            });
             let failure = write.await.unwrap_or(Ok(())).err();
             if let Some(error) = &failure {
                 refresh.reset_after(RETRY_INTERVAL);
@@ -184,10 +227,24 @@ impl OrderFile {
             }
             has_failed = failure.is_some();
             let file = self.path.display();
-            store_error.send_replace(failure.map(|error| {
-                format!("{file}: {error}; it will not outlive a restart of all instances at once")
-            }));
+            state.send_modify(|state| {
+                state.unreadable.retain(|file| has_failed || file.path != self.path);
+                state.error = failure.map(|error| {
+                    format!(
+                        "{file}: {error}; it will not outlive a restart of all instances at once"
+                    )
+                });
+            });
         }
+    }
+}
+
+/// `None`: there is no such file.
+fn load(path: &Path) -> io::Result<Option<SavedOrders>> {
+    match files::read(path, LIST_BYTES_MAX) {
+        Ok(content) => Ok(Some(serde_json::from_slice(&content)?)),
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
+        Err(error) => Err(error),
     }
 }
 
@@ -223,25 +280,64 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tidegate-orders-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let [own, other] = ["lb-1", "lb-2"].map(|name| file(&folder, name, Some("blue")));
-        assert_eq!(own.read().orders, []);
+        assert_eq!(own.read().0.orders, []);
         let lifted = LiftedOrders::from("1,2,3".to_owned());
-        own.write(vec![order()], lifted.clone()).unwrap();
+        own.write(vec![order()], lifted.clone(), false).unwrap();
         let mode = std::os::unix::fs::MetadataExt::mode(&own.path.metadata().unwrap());
         assert_eq!(mode & 0o777, 0o600, "only the own user reads them");
-        assert_eq!(own.read().lifted, lifted);
-        assert_eq!(own.read().orders, [order()]);
-        assert_eq!(other.read().orders, [order()], "containers change their names");
-        assert_eq!(file(&folder, "lb-2", Some("green")).read().orders, []);
-        assert_eq!(file(&folder, "lb-2", None).read().orders, []);
+        assert_eq!(own.read().0.lifted, lifted);
+        assert_eq!(own.read().0.orders, [order()]);
+        assert_eq!(other.read().0.orders, [order()], "containers change their names");
+        assert_eq!(file(&folder, "lb-2", Some("green")).read().0.orders, []);
+        assert_eq!(file(&folder, "lb-2", None).read().0.orders, []);
 
         let text = std::fs::read_to_string(&own.path).unwrap();
         let saved = text.lines().find(|line| line.contains("saved_ms")).unwrap();
         std::fs::write(&own.path, text.replace(saved, "\"saved_ms\": 1,")).unwrap();
-        assert_eq!(own.read().orders, []);
+        assert_eq!(own.read().0.orders, []);
         let alone = file(&folder, "lb-1", None);
-        assert_eq!(alone.read().orders, [order()], "they were not revoked elsewhere");
+        assert_eq!(alone.read().0.orders, [order()], "they were not revoked elsewhere");
         std::fs::write(&own.path, &text[..50]).unwrap();
-        assert_eq!(own.read().orders, []);
+        assert_eq!(own.read().0.orders, []);
+        assert_eq!(other.read().1[0].path, own.path, "it may be the former file of a container");
+        assert_eq!(file(&folder, "lb-2", None).read().1, []);
+        own.write(vec![order()], lifted, false).unwrap_err();
+        assert_eq!(std::fs::read_to_string(&own.path).unwrap(), text[..50]);
+        std::fs::remove_dir_all(folder).unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_file_that_was_not_read_stays_until_it_is_moved_away() {
+        let folder = std::env::temp_dir().join(format!("tidegate-unread-{}", std::process::id()));
+        std::fs::create_dir_all(&folder).unwrap();
+        let [own, other] = ["lb-1", "lb-2"].map(|name| file(&folder, name, Some("blue")));
+        for file in [&own, &other] {
+            std::fs::write(&file.path, "{").unwrap();
+        }
+        let view = OrdersView { all: Arc::new(vec![order()]), ..OrdersView::default() };
+        let (_sender, view) = watch::channel(Arc::new(view));
+        let (state, states) = watch::channel(StoreState { error: None, unreadable: own.read().1 });
+        let later = async || {
+            tokio::time::sleep(3 * RETRY_INTERVAL).await;
+            let state = states.borrow();
+            (state.unreadable.len(), state.error.is_some())
+        };
+        let observe = async {
+            assert_eq!(later().await, (2, true));
+            let repaired = r#"{ "saved_ms": 1, "orders": [] }"#;
+            std::fs::write(&own.path, repaired).unwrap();
+            assert_eq!(later().await, (2, true));
+            assert_eq!(std::fs::read_to_string(&own.path).unwrap(), repaired);
+            std::fs::remove_file(&own.path).unwrap();
+            assert_eq!(later().await, (1, false));
+            std::fs::remove_file(&other.path).unwrap();
+            assert_eq!(later().await, (0, false));
+        };
+        tokio::select! {
+            () = own.clone().store_changes(view, state) => unreachable!("the view has a sender"),
+            () = observe => {}
+        }
+        assert_eq!(own.read().0.orders, [order()]);
         std::fs::remove_dir_all(folder).unwrap();
     }
 
@@ -256,19 +352,19 @@ mod tests {
             std::fs::create_dir_all(&folder).unwrap();
             tokio::time::sleep(RETRY_INTERVAL).await;
         };
-        let (store_error, mut errors) = watch::channel(None);
-        let store_changes = file.clone().store_changes(view, store_error);
+        let (store_state, mut errors) = watch::channel(StoreState::default());
+        let store_changes = file.clone().store_changes(view, store_state);
         let observe = async {
-            let failed = errors.wait_for(Option::is_some).await;
-            let failure = failed.unwrap().clone().unwrap();
+            let failed = errors.wait_for(|state| state.error.is_some()).await;
+            let failure = failed.unwrap().error.clone().unwrap();
             assert!(failure.contains("lb-1.orders.json: No such file"), "{failure}");
-            errors.wait_for(Option::is_none).await.unwrap();
+            errors.wait_for(|state| state.error.is_none()).await.unwrap();
         };
         tokio::select! {
             () = store_changes => {}
             ((), ()) = async { tokio::join!(create_folder, observe) } => {}
         }
-        assert_eq!(file.read().orders, [order()]);
+        assert_eq!(file.read().0.orders, [order()]);
         drop(sender);
         std::fs::remove_dir_all(folder).unwrap();
     }
