@@ -25,6 +25,7 @@ use tidegate_tier::members::protocol::{
 };
 use tidegate_tier::members::push_schedule::Push;
 use tidegate_tier::members::record::{MemberPhase, MemberUpdate};
+use tidegate_tier::members::release::is_too_old;
 use tidegate_tier::members::timing;
 use tidegate_tier::members::view::{ClusterView, Staleness};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -236,10 +237,11 @@ impl Core {
             } else if let Err(error) = self.handle_message(&opened) {
                 self.detector.record(&opened, false, now());
                 self.transport.stats.reject(match error {
-                    DecodeError::Version(_) => RejectReason::RecordVersion,
+                    DecodeError::Version(_) | DecodeError::TooOld => RejectReason::RecordVersion,
                     DecodeError::Malformed => RejectReason::Decode,
                 });
-            } else {
+            } else if matches!(opened.kind, DatagramKind::Push | DatagramKind::Heartbeat) {
+                // Queries and relayed records are also understood if their sender is too old.
                 self.detector.record(&opened, true, now());
             }
         }
@@ -269,6 +271,9 @@ impl Core {
     fn exchange_gossip(&mut self) {
         while let Ok(bytes) = self.channels.gossiped.try_recv() {
             match GossipedRecord::decode(&bytes, &mut self.lists) {
+                Ok(record) if is_too_old(&record.update.release) => {
+                    self.transport.stats.reject(RejectReason::RecordVersion);
+                }
                 Ok(record) => self.protocol.receive_gossip(record, now()),
                 Err(_) => self.transport.stats.reject(RejectReason::Decode),
             }
@@ -282,6 +287,9 @@ impl Core {
         let mut lacks_list = false;
         let mut update = |bytes| -> Result<MemberUpdate, DecodeError> {
             let decoded = codec::decode(bytes, &mut self.lists)?;
+            if is_too_old(&decoded.update.release) {
+                return Err(DecodeError::TooOld);
+            }
             lacks_list = decoded.lacks_list;
             Ok(decoded.update)
         };

@@ -34,6 +34,8 @@ pub(super) struct TestCluster {
     pub(super) clock: WallClock,
     /// `cluster.interval`.
     pub(super) interval: Duration,
+    /// The release of the members that start next.
+    pub(super) release: &'static str,
 }
 
 impl TestCluster {
@@ -43,6 +45,7 @@ impl TestCluster {
             addrs: Arc::default(),
             clock: paused_clock(),
             interval: Duration::from_millis(50),
+            release: "test",
         }
     }
 
@@ -104,7 +107,7 @@ impl TestCluster {
         let orders = Orders::new(name, Vec::new(), Arc::clone(&clock));
         let own = OwnInfo {
             name: name.into(),
-            release: "test".into(),
+            release: self.release.into(),
             commit: "0123456789ab".into(),
             socket: None,
             network: None,
