@@ -36,8 +36,8 @@ pub(super) async fn closing_of_tier(backend: &dyn AdminBackend) -> ClosingView {
     all
 }
 
-/// The refusal of an `empty` that would lock clients out. A member that does not respond, or runs
-/// an earlier release, is no obstacle.
+/// The refusal of an `empty` that would lock clients out. A member that does not respond is no
+/// obstacle.
 pub(super) async fn refusal_for_ports(
     backend: &dyn AdminBackend,
     order: &OrderRequest<'_>,

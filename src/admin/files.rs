@@ -48,10 +48,7 @@ async fn load_once(backend: &dyn AdminBackend) -> FileReplies {
 
 fn reply_of(response: &MemberResponse) -> FilesReply {
     response.read().unwrap_or_else(|| {
-        let why = match response.response {
-            Some(_) => "its release takes some seconds to notice a changed list",
-            None => "it has not confirmed that its lists are current",
-        };
+        let why = "it has not confirmed that its lists are current";
         FilesReply { loading: Vec::new(), unusable: vec![why.to_owned()] }
     })
 }
@@ -93,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_release_and_a_silent_member_are_named_and_not_awaited() {
+    fn a_member_without_a_valid_reply_is_named_and_not_awaited() {
         for response in [Some(serde_json::json!({ "instance": "lb-2" })), None] {
             let reply = reply_of(&MemberResponse { member: "lb-2".into(), response });
             assert_eq!((reply.loading.len(), reply.unusable.len()), (0, 1));

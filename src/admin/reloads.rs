@@ -28,8 +28,6 @@ enum NoResult {
     UnknownMember(String),
     #[error("the instance does not answer, and was not reloaded")]
     Silent,
-    #[error("the instance's release is too old for this; run `tidegate reload` on its host")]
-    TooOld,
     #[error("the instance was asked to reload and has not answered; see its log for the result")]
     Unconfirmed,
     /// The member's own description of why there is no result.
@@ -44,7 +42,6 @@ impl NoResult {
             Self::Slow | Self::Unconfirmed => StatusCode::GATEWAY_TIMEOUT,
             Self::UnknownMember(_) => StatusCode::NOT_FOUND,
             Self::Silent => StatusCode::BAD_GATEWAY,
-            Self::TooOld => StatusCode::NOT_IMPLEMENTED,
         }
     }
 }
@@ -90,9 +87,7 @@ async fn reload_there(
 ) -> Result<ReloadView, NoResult> {
     let status = backend.query_member(member, &MemberRequest::Status).await.pop();
     let status = status.ok_or_else(|| NoResult::UnknownMember(member.to_owned()))?;
-    if !status.read::<StatusReply>().ok_or(NoResult::Silent)?.reloads {
-        return Err(NoResult::TooOld);
-    }
+    status.read::<StatusReply>().ok_or(NoResult::Silent)?;
     let response = backend.query_member(member, &MemberRequest::Reload(order)).await.pop();
     match response.and_then(|response| response.read()).ok_or(NoResult::Unconfirmed)? {
         ReloadReply::Failed { error } => Err(NoResult::OfMember(error)),

@@ -75,8 +75,6 @@ enum Outcome {
     Leaving,
     /// The member was not asked to reload, because it does not answer.
     NoAnswer,
-    /// The member's release can only be reloaded on its host.
-    TooOld,
     /// The member may or may not have reloaded.
     Failed,
     /// The reloads have stopped before its turn.
@@ -145,9 +143,6 @@ fn reload_member(client: &Client, member: &MemberView, is_check: bool) -> Member
             ClientError::Refused { status, .. } if status == StatusCode::BAD_GATEWAY => {
                 Outcome::NoAnswer
             }
-            ClientError::Refused { status, .. } if status == StatusCode::NOT_IMPLEMENTED => {
-                Outcome::TooOld
-            }
             _ => Outcome::Failed,
         };
         MemberReload::without_response(member, outcome, &plain(&Chain(&error)))
@@ -178,7 +173,6 @@ fn verdict(reloads: &[MemberReload]) -> Result<(), CliError> {
         (Outcome::Refused, "refused by"),
         (Outcome::Failed, "failed on"),
         (Outcome::NoAnswer, "no answer from"),
-        (Outcome::TooOld, "too old:"),
         (Outcome::NotTried, "not tried on"),
     ];
     let named = failures.into_iter().filter_map(|(outcome, words)| {
@@ -210,7 +204,6 @@ mod tests {
             (Outcome::Refused, "mistake: tidegate: refused by lb-1"),
             (Outcome::Failed, "failed on lb-1"),
             (Outcome::NoAnswer, "no answer from lb-1"),
-            (Outcome::TooOld, "too old: lb-1"),
             (Outcome::NotTried, "not tried on lb-1"),
         ] {
             let text = match verdict(&[MemberReload::without_response(&member, outcome, "")]) {

@@ -5,7 +5,7 @@
 
 use super::context::ConfigContext;
 use super::environment::System;
-use super::secrecy::{KEYS_WITH_QUERY, without_queries, without_query};
+use super::secrecy::{KEYS_WITH_QUERY, without_query};
 use super::settings::Config;
 use super::table::ConfigTable;
 use serde_json::{Map, Value};
@@ -19,10 +19,8 @@ pub fn differences(old: &Value, new: &Value) -> Vec<ChangeView> {
     if old == new {
         return Vec::new();
     }
-    // An instance of an earlier release shows its queries.
-    let old = without_queries(old.clone());
     let mut found = Vec::new();
-    compare("", (Some(&old), Some(new)), &effective_json(BASELINE), &mut found);
+    compare("", (Some(old), Some(new)), &effective_json(BASELINE), &mut found);
     found
 }
 

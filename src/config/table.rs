@@ -155,8 +155,8 @@ impl<'a> ConfigTable<'a> {
         }
     }
 
-    /// Hides these keys from the API. Keys added after the first release are hidden where they have
-    /// no effect: members of several releases compare what they show.
+    /// Hides keys that have no effect from the API. `check` compares the file with what a running
+    /// instance shows, so these must be the keys that 0.8.0 hides.
     pub(super) fn hide(&self, keys: &[&str]) {
         self.shown.borrow_mut().retain(|key, _| !keys.contains(&key.as_str()));
     }

@@ -6,7 +6,7 @@ use super::world::{Setup, World};
 use hyper::Method;
 use std::time::Duration;
 
-/// Until this is called, an instance publishes no access control, like an earlier release.
+/// Until this is called, an instance publishes no access control.
 fn set_listener(world: &World, instance: usize, deny_file: Option<&str>) {
     world
         .process(instance)
@@ -20,7 +20,7 @@ async fn has_problem(world: &World) -> bool {
 }
 
 #[test]
-fn missing_access_control_is_a_problem_after_ten_minutes_and_an_earlier_release_is_none() {
+fn missing_access_control_is_a_problem_after_ten_minutes_and_an_unpublished_one_is_none() {
     Setup::new(0, 3, 2).run(|world| async move {
         set_listener(&world, 0, Some("deny.cidr"));
         set_listener(&world, 1, None);

@@ -133,7 +133,7 @@ async fn a_member_with_an_endpoint_for_each_address_is_counted_obeyed_and_emptie
     let mut tier = Tier::new(&format!("endpoints = [\"one.test:{port}\", \"two.test:{port}\"]"));
     let ipv6 = format!("[::1]:{port}");
     spawn(&mut tier, 0, &dns, |text| text);
-    // As an earlier release does.
+    // This instance has an endpoint for each address.
     spawn(&mut tier, 1, &dns, |text| text.replace("one.test", &format!("{ipv6}\", \"{V4}")));
     tier.wait_members(0, 2).await;
     tier.wait_eligible(0, 2).await;

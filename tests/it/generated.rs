@@ -134,7 +134,7 @@ const COMMON: [(&str, &str); 12] = [
 
 const SYNTAX: &str = "
 Durations are whole numbers with `ms`, `s`, `m`, `h` or `d`, such as `\"1m30s\"`; sizes have `B`, `KiB`, `MiB` or `GiB`. `\"${NAME}\"` in a string
-is an environment variable. Paths are relative to the file's directory. `tidegate check FILE` reports all errors at once.
+is an environment variable. Paths are relative to the file's directory. `tidegate check FILE` reports all errors at once, but only one error of syntax.
 
 All keys follow, the usual ones of each table first. This page, [the reference file](../config/tidegate.toml) and [its JSON Schema](../config/tidegate.schema.json) are
 generated from the source.

@@ -1,4 +1,4 @@
-//! `tidegate reload --all` on a tier of real processes. A member of an earlier release is in
+//! `tidegate reload --all` on a tier of real processes. A member of the last release is in
 //! `scripts/testbed/acceptance/test_mixed_tier.py`.
 
 use crate::cluster::Tier;

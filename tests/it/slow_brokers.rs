@@ -75,7 +75,6 @@ impl Waiting {
     }
 }
 
-/// The Debian packages of 0.1.0 installed a file with `connack_timeout = "5s"`.
 #[tokio::test]
 async fn a_connect_stays_with_its_broker_and_most_later_clients_go_elsewhere_until_that_answers() {
     let play = async |pool| {

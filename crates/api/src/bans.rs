@@ -35,7 +35,6 @@ pub struct BanView {
     /// Reason of the ban.
     pub reason: String,
     /// The listeners of this instance whose `allow_file` exempts some of the addresses.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub exempt_on: Vec<String>,
 }
 
@@ -56,17 +55,12 @@ pub struct BannedView {
     /// A ban of a larger network that still applies.
     pub within: Option<String>,
     /// Why the change will not outlive a restart of all instances; none if it will.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub not_stored: Option<String>,
     /// The connections of the tier that a ban closes; none for an unban.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub connections: Option<u64>,
-    /// The connections that a ban closes on each member. Earlier releases close theirs without an
-    /// answer.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    /// The connections that a ban closes on each member.
     pub members: Vec<MemberCountView>,
     /// What the operator should know about the ban.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub warnings: Vec<String>,
 }
 

@@ -72,7 +72,7 @@ pub fn busiest(all: impl IntoIterator<Item = BusiestView>, limit: usize) -> Vec<
     all
 }
 
-/// Adds the lists of the other members. Earlier releases send none.
+/// Adds the lists of the other members.
 pub fn merge(own: &mut Value, others: &[MemberResponse], limit: usize) {
     let replies = others.iter().filter_map(MemberResponse::read::<ClientsReply>);
     let all = replies

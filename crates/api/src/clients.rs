@@ -95,10 +95,8 @@ pub struct ClientsView {
     /// The list was cut by the limit or the maximum size of a response.
     pub is_cut: bool,
     /// Sources refused in the last ten minutes, the latest first, for queries about an address.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub refused: Vec<RefusalView>,
     /// Who connected most often in the last ten minutes, for `sort=connects`.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub busiest: Vec<BusiestView>,
     /// With `?tier`: the other members that were queried.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -171,8 +169,8 @@ pub struct ClientView {
     /// "kept" if the client's session outlives the connection, else "clean".
     pub session: Option<Cow<'static, str>>,
     /// The client's will: "none", "immediate" if the broker publishes it as soon as the connection
-    /// is lost, else "delayed". "unknown" for a connection that was taken over from an earlier
-    /// release.
+    /// is lost, else "delayed". "unknown" for a connection that was handed over without this
+    /// information.
     pub will: Option<Cow<'static, str>>,
     /// "TLSv1.3", or none.
     pub tls: Option<Cow<'static, str>>,
@@ -206,7 +204,6 @@ pub struct ClientView {
     pub quiet_s: u64,
     /// Data waits for the client, and it has read none for 10 s or more. Only in the response for
     /// one client id, address or range.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub stalled: bool,
     /// Keep Alive of the client's CONNECT; 0 for none.
     pub keep_alive_s: u16,
@@ -214,7 +211,6 @@ pub struct ClientView {
     pub rival: Option<String>,
     /// Set if the client's broker does not exchange messages with other brokers: which, and since
     /// when. Only in the response for one client id, address or range.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub split: Option<String>,
     /// How the connection ended; none while it is open.
     pub ended: Option<EndView>,

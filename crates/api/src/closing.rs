@@ -90,7 +90,7 @@ pub struct ClosingMemberView {
     pub answered: bool,
     /// Some of them were left out.
     pub is_cut: bool,
-    /// The member is known to have a release that answers this query.
+    /// A record with the member's jobs is known, so it answers this query.
     pub reports_jobs: bool,
     /// The drained brokers to which it has connections, or had when it fell silent.
     #[cfg_attr(test, schemars(with = "Vec<String>"))]

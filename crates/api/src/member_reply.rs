@@ -15,13 +15,12 @@ use serde_json::Value;
 pub struct StatusReply {
     /// The member's name.
     pub instance: String,
-    /// The member accepts `Reload`. Earlier releases ignore that request.
+    /// Always true. Without it, 0.8.0 does not ask the member to reload.
     pub reloads: bool,
 }
 
 /// The reply to `MemberRequest::LoadFiles`: the changed files that are not in force, in words for
-/// operators. The fields are required, so that the [`StatusReply`] that an earlier release sends
-/// instead is not taken for an empty list.
+/// operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilesReply {
     /// Files that are still being written or read.
@@ -44,12 +43,12 @@ pub struct CountReply {
 pub struct BanCountReply {
     /// How many connections the ban would close.
     pub connections: usize,
-    /// The listeners whose `allow_file` exempts some of the addresses. Earlier releases name none.
+    /// The listeners whose `allow_file` exempts some of the addresses.
     pub exempt_on: Vec<String>,
 }
 
 /// The reply to `MemberRequest::Clients`: the part of [`super::clients::ClientsView`] that is
-/// merged. Earlier releases send neither `refused` nor `busiest`.
+/// merged.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct ClientsReply {
@@ -72,10 +71,10 @@ pub(crate) struct EventsReply {
 /// The reply to `MemberRequest::Problems`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct ProblemsReply {
-    /// The member's own diagnosis, for an earlier release that cannot read `facts`.
+    /// The member's own diagnosis, for a member that gets no `facts` or cannot read them.
     pub(crate) problems: Vec<Value>,
-    /// The facts from which the asking member derives the problems of the tier. Null from an
-    /// earlier release, and if they were too long for the reply.
+    /// The facts from which the asking member derives the problems of the tier. Null if they were
+    /// too long for the reply.
     #[serde(default)]
     pub(crate) facts: Value,
     #[serde(default)]

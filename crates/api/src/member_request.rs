@@ -25,8 +25,7 @@ use tidegate_wire::network::Network;
 pub enum MemberRequest {
     /// Asks for the member's name, which shows that it responds.
     Status,
-    /// Load the changed files that decide who gets in. An earlier release takes this request for
-    /// `Status`, so nobody waits for its reply in vain.
+    /// Load the changed files that decide who gets in.
     LoadFiles,
     /// Asks for the member's problems.
     Problems,
@@ -241,15 +240,6 @@ mod tests {
             let request = MemberRequest::decode(target).expect(target);
             assert_eq!(request.encode(), target);
         }
-    }
-
-    #[test]
-    fn the_targets_of_earlier_releases_are_read() {
-        let empty = MemberRequest::decode("/api/v1/endpoints/10.0.0.1:1883/empty?&rate=5");
-        let endpoint = EndpointId(([10, 0, 0, 1], 1883).into());
-        assert_eq!(empty, Some(MemberRequest::Empty { endpoint, pool: None, rate: Some(5) }));
-        let clients = MemberRequest::decode("/api/v1/clients?tier");
-        assert_eq!(clients, Some(MemberRequest::Clients(Box::default())));
     }
 
     #[test]

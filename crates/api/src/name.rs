@@ -71,7 +71,7 @@ pub struct InstanceLoadView {
     pub connections: u64,
     /// The member's clients above the mean.
     pub excess: u64,
-    /// Whether the member has begun to level. One of an earlier release does not.
+    /// Whether the member has begun to level.
     pub started: bool,
 }
 

@@ -17,7 +17,6 @@ pub struct OrderView {
     pub endpoint: Lenient<EndpointId>,
     /// All addresses of the broker, `endpoint` first; for a host without a port, those of all its
     /// ports.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub addresses: Vec<Lenient<EndpointId>>,
     /// "drain", "weight 5", "max 1000".
     pub order: String,
@@ -32,7 +31,6 @@ pub struct OrderView {
     /// What the operator should know about it.
     pub warnings: Vec<String>,
     /// Why the order will not outlive a restart of all instances; none if it will.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub not_stored: Option<String>,
     /// For `empty`: the number of connections that are being closed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,7 +67,7 @@ impl OrderView {
         }
     }
 
-    /// `endpoint` and `addresses`, which earlier releases do not send.
+    /// `addresses` and `endpoint`.
     pub fn all_addresses(&self) -> impl Iterator<Item = &Lenient<EndpointId>> {
         self.addresses.iter().chain([&self.endpoint])
     }

@@ -131,7 +131,7 @@ fn publish(schema: &mut Schema) {
     if let Some(Value::String(description)) = schema.get_mut("description") {
         *description = description.replace('\n', " ");
     }
-    // A field marked `optional` is always sent, but a released version lacks it.
+    // A field marked `optional` is always sent, but the last release lacks it.
     let properties = schema.get_mut("properties").and_then(Value::as_object_mut);
     let optional: Vec<_> = (properties.into_iter().flatten())
         .filter_map(|(name, field)| field.as_object_mut()?.remove("optional").map(|_| json!(name)))

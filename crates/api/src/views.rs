@@ -67,13 +67,11 @@ pub struct StatusView {
     pub name_taken: bool,
     /// The old process of an upgrade still runs, and no command reaches it, because it is no
     /// member of the tier, or is lost.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub old_process_unreachable: bool,
     /// The old processes of this instance that still run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub old_processes: Vec<OldProcessView>,
     /// The jobs of this instance that close connections.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub closing: Vec<JobView>,
     /// The token of this request may give orders; false without one.
     pub may_write: bool,
@@ -128,10 +126,8 @@ pub struct PoolView {
     /// The balancing policy.
     pub policy: String,
     /// The `affinity` that gives each client its own broker; none without it.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub affinity: Option<String>,
     /// The zone of this instance, whose endpoints come first; none without zones.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub zone: Option<String>,
     /// Number of the pool snapshot that these values come from.
     pub snapshot: u64,
@@ -143,7 +139,6 @@ pub struct PoolView {
     #[serde(flatten)]
     pub spread: SpreadView,
     /// What `tidegate level` would do.
-    // The first release has no levelling.
     #[cfg_attr(test, schemars(with = "LevelView"))]
     pub level: Option<LevelView>,
     /// The most connections per second that planned closes take from `admission`; none without it.
@@ -215,10 +210,8 @@ pub struct EndpointView {
     /// SRV priority; 1 for a backup among fixed endpoints.
     pub priority: u16,
     /// The endpoint only gets clients that no endpoint of a better priority takes.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub backup: bool,
     /// The endpoint's zone; none if the pool has no zones, or none with this address.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub zone: Option<String>,
     /// The endpoint's state as the balancer uses it.
     pub state: Lenient<EndpointState>,
@@ -280,11 +273,9 @@ pub struct MembersView {
     /// All known members; without a cluster this instance alone.
     pub members: Vec<MemberView>,
     /// The addresses of seeds at which no member is.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub missing: Vec<MissingView>,
     /// The addresses of seeds at which this instance has seen no member yet, and which it does not
     /// yet call missing.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub awaited: Vec<String>,
 }
 
@@ -347,8 +338,7 @@ pub struct MemberView {
     pub record_age_ms: u64,
     /// Version of the program; empty if unknown.
     pub version: String,
-    /// The commit the member was built from; empty if unknown, and for members of the first
-    /// release.
+    /// The commit the member was built from; empty if unknown.
     pub commit: String,
     /// Fingerprint of the member's pools' configuration; empty if unknown.
     pub config_fingerprint: String,
@@ -361,17 +351,13 @@ pub struct MemberView {
     #[serde(rename = "self")]
     pub is_self: bool,
     /// The member's counts are not known here, so `connections` is 0 although it may have clients.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub uncounted: bool,
     /// The member sends, but receives no other: it gets no orders, and answers no query.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub deaf: bool,
     /// The member is lost, and commands do not wait for it: the seeds do not list it, or another
     /// member has its address.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub removed: bool,
     /// The member is `removed`, but not by an operator, and no new instance has replaced it.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub unreplaced: bool,
 }
 
@@ -409,11 +395,9 @@ pub struct DrainView {
     /// The endpoint.
     pub endpoint: Lenient<EndpointId>,
     /// Whether the drain was given by a DNS name, and follows that name to a new address.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub by_name: bool,
     /// The DNS name by which the drain was given; none while the pool has no broker with it,
     /// because only its hash is stored.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub name: Option<String>,
     /// The member that received the order.
     pub by: String,

@@ -61,8 +61,7 @@ const DELETED_KEPT: Duration = Duration::from_secs(3600);
 /// chitchat slices off the first byte and panics otherwise.
 const KEY: &str = "member";
 
-/// A member's record, in Base64 because values are text. Releases up to 0.2.0 pass it on without
-/// reading it.
+/// A member's record, in Base64 because values are text.
 const RECORD_KEY: &str = "record";
 
 /// The members to which a new record goes at once. chitchat's own rounds choose among all members,

@@ -188,7 +188,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn the_cipher_is_that_of_earlier_releases(
+        fn the_cipher_is_xchacha20_poly1305(
             key: [u8; KEY_BYTES],
             nonce: [u8; 24],
             aad: Vec<u8>,

@@ -27,8 +27,8 @@ impl ClientClass {
         }
     }
 
-    /// This class with an unknown will, for a connection from an earlier release, which did not
-    /// record all that a hold needs.
+    /// This class with an unknown will, for a connection that was handed over without all that a
+    /// hold needs.
     #[must_use]
     pub const fn with_unknown_will(self) -> Self {
         Self { will: WILLS.len() - 1, ..self }

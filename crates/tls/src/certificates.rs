@@ -58,8 +58,8 @@ impl Certificates {
         for one in &found? {
             let before = report.mistakes.len();
             let pair = read(one, report);
-            // Earlier releases read only the plain layouts of `cert_dir`. A damaged pair in another
-            // layout may have lain there for years, and must not prevent a start.
+            // A damaged pair outside of the plain layouts of `cert_dir` may be a leftover of
+            // another program, and must not prevent a start.
             let is_needed = cert_dir::is_plain(settings, one);
             if pair.is_none() && !is_needed {
                 report.leave_out(before);

@@ -17,7 +17,7 @@ const ask = async (method, path, patience = PATIENCE_MS) => {
   return said;
 };
 const get = (path, patience) => ask("GET", "api/v1/" + path, patience);
-// Members of older releases lack some routes. The page shows what is available.
+// Returns null for what the instance does not have, such as a name server.
 const getIfKnown = (path, patience) =>
   get(path, patience).catch(error => {
     if (error.status === 404 || error.status === 400) return null;

@@ -40,8 +40,7 @@ const showFigures = status => {
 };
 const showVerdict = status => {
   const { problems } = tier,
-    // Members of the first release report no commit, and do not support these queries.
-    silent = silentOnes(tier.members || []).filter(name => members.some(member => member.id === name && member.commit && member.state === "alive"));
+    silent = silentOnes(tier.members || []).filter(name => members.some(member => member.id === name && member.state === "alive"));
   const endpoints = pools.flatMap(pool => pool.endpoints), down = endpoints.filter(isDown);
   showProblems(
     problems,
@@ -149,9 +148,8 @@ const verdicts = repeat(PROBLEMS_MS, async isCurrent => {
   let answer = await getLater("problems?tier");
   // An old "All is well" must not stay while the request to the tier fails.
   if (answer === undefined) answer = await getLater("problems");
-  const found = answer === null ? { problems: ownProblems(await ask("GET", "readyz")) } : answer;
-  if (!found || !isCurrent()) return;
-  tier = found;
+  if (!answer || !isCurrent()) return;
+  tier = answer;
   showState();
 });
 // If there are too many events, the most frequent topics lose their oldest ones.

@@ -72,7 +72,7 @@ const told = text => {
   const { endpoint, network, member, what, on } = fields;
   const why = fields.why ? ": " + fields.why : "";
   const closed = " after closing " + counted(fields.closed, "connection");
-  // Earlier releases write endpoint and member.
+  // The names of fields have the words endpoint and member.
   const words = text => text.replace("endpoint", "broker").replace("member", "instance");
   const [, warning] = message.split("operator changed an endpoint");
   if (warning !== undefined) return ["operator: " + (fields.empties ? "empty" : what) + " " + endpoint + warning, fields.reason];
@@ -93,7 +93,7 @@ const told = text => {
     banned: network + " is banned automatically",
     "instance state changed": "instance " + member + " is " + fields.state,
     "instance lost": "instance " + member + " is lost",
-  }[message === "member" ? "instance state changed" : words(message)];
+  }[message];
   const rest = Object.entries(fields).filter(([name, value]) => value && !UNTOLD.includes(name)).map(([name, value]) =>
     words(name).replaceAll("_", " ") + ": " + value
   );

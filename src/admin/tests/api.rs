@@ -323,7 +323,7 @@ fn the_reload_of_a_member_tells_why_there_is_no_result() {
     let server = start_server(None, |_| {});
     let client = Client::new(&server.addr.to_string(), None).unwrap();
     assert!(client.reload_member("lb-1", false).unwrap().view().unwrap().taken, "its own name");
-    for (member, expected) in [("silent", 502), ("old", 501), ("crashing", 504), ("a/b", 404)] {
+    for (member, expected) in [("silent", 502), ("crashing", 504), ("a/b", 404)] {
         let error = client.reload_member(member, false).unwrap_err();
         assert!(
             matches!(error, ClientError::Refused { status, .. } if status == expected),

@@ -330,7 +330,6 @@ impl AdminBackend for FakeBackend {
         let is_status = *request == MemberRequest::Status;
         let response = match name {
             "silent" => None,
-            "old" => is_status.then(|| serde_json::json!({ "instance": name })),
             "crashing" => is_status.then(|| serde_json::json!({ "reloads": true })),
             _ => return Box::pin(async { Vec::new() }),
         };

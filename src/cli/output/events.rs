@@ -6,15 +6,10 @@ use tidegate_runtime::log::split::split_event;
 const UNTOLD: [&str; 5] = ["peer", "generation", "addr", "hint", "why"];
 
 /// Lines that only repeat an operator's request, which has a line of its own.
-const ECHOES: [&str; 4] = [
-    "order written",
-    "ban written",
-    "another instance requests a reload",
-    "a member requests a reload",
-];
+const ECHOES: [&str; 3] = ["order written", "ban written", "another instance requests a reload"];
 
-/// The event in words. The members that log the same event get the same sentence, also those of
-/// earlier releases, which write endpoint and member. `None`: it is not worth a row.
+/// The event in words. The members that log the same event get the same sentence. `None`: it is not
+/// worth a row.
 pub(crate) fn event_sentence(text: &str) -> Option<String> {
     let (message, fields) = split_event(text);
     let field =
@@ -26,7 +21,7 @@ pub(crate) fn event_sentence(text: &str) -> Option<String> {
     Some(match message {
         _ if ECHOES.contains(&message) => return None,
         "problem" => field("text").to_owned(),
-        "broker state changed" | "endpoint state changed" => {
+        "broker state changed" => {
             let state = if field("to") == "none" { "removed" } else { field("to") };
             format!("broker {endpoint} is {state}{why}")
         }
@@ -42,8 +37,8 @@ pub(crate) fn event_sentence(text: &str) -> Option<String> {
         }
         "operator requests a reload" => format!("operator: reload {member}").trim_end().to_owned(),
         "banned" => format!("{network} is banned automatically"),
-        "instance state changed" | "member" => format!("instance {member} is {}", field("state")),
-        "instance lost" | "member lost" => format!("instance {member} is lost"),
+        "instance state changed" => format!("instance {member} is {}", field("state")),
+        "instance lost" => format!("instance {member} is lost"),
         _ => with_fields(&(message.replace("levelling", "rebalancing") + &why), &fields),
     })
 }
@@ -66,11 +61,11 @@ mod tests {
     fn an_event_is_a_sentence_without_fields() {
         for (text, sentence) in [
             (
-                r#"member member="lb-1.old-40f1" addr=10.0.0.5:7946 generation=7 state="gone""#,
+                r#"instance state changed member="lb-1.old-40f1" addr=10.0.0.5:7946 generation=7 state="gone""#,
                 "instance lb-1.old-40f1 is gone",
             ),
             (
-                r#"endpoint state changed pool="a" endpoint=10.0.0.1:1883 from="up" to="down" why="connection refused""#,
+                r#"broker state changed pool="a" endpoint=10.0.0.1:1883 from="up" to="down" why="connection refused""#,
                 "broker 10.0.0.1:1883 is down: connection refused",
             ),
             (

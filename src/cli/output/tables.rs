@@ -15,7 +15,7 @@ use tidegate_api::views::{
 };
 use tidegate_tier::sort::SharedSort as _;
 
-/// What the whole tier knows about pools. Empty for an instance of the first release.
+/// What the whole tier knows about pools.
 #[derive(Debug, Default)]
 pub(crate) struct PoolExtras {
     /// The last minute.

@@ -142,7 +142,7 @@ impl Endpoints {
         let shown = |address: &str, weight: u16, max_connections: Option<u32>, is_backup: bool| {
             let mut shown =
                 json!({ "address": address, "weight": weight, "max_connections": max_connections });
-            // Added after the first release: see `ConfigTable::hide`.
+            // Only shown where it has an effect: see `ConfigTable::hide`.
             if is_backup {
                 shown["backup"] = true.into();
             }

@@ -47,9 +47,8 @@ pub(super) struct Details {
     /// For a client whose will may be held, or that may end the hold of one.
     #[serde(flatten)]
     pub(super) will: Option<Box<WillRecord>>,
-    /// An earlier release accepted the connection, and recorded neither its will's topic nor its
-    /// subscriptions.
-    #[serde(default = "is_from_earlier_release")]
+    /// The connection was handed over without its will's topic and its subscriptions. 0.8.0 assumes
+    /// that if this field is missing.
     pub(super) is_will_unknown: bool,
     /// The client may have subscribed to a share group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -85,10 +84,6 @@ pub(super) struct Details {
     pub(super) order: Option<CloseReason>,
 }
 
-const fn is_from_earlier_release() -> bool {
-    true
-}
-
 /// A broker that has not answered a client yet.
 #[derive(Clone, Debug)]
 pub(super) struct AwaitedBroker {
@@ -105,15 +100,13 @@ pub(super) struct WillRecord {
     #[serde(rename = "will_key")]
     pub(super) login: Option<WillKey>,
     /// The topic of the client's will. The field is required in a hand-over, so that a connection
-    /// from an earlier release has no record and is not held.
+    /// without it has no record and is not held.
     #[serde(rename = "will_topic", deserialize_with = "Option::deserialize")]
     pub(super) topic: Option<WillTopic>,
     /// The client has found a hold, so it replaces no other client with the same will topic.
     #[serde(rename = "will_is_known", default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_known: bool,
-    /// The client has sent a SUBSCRIBE, or resumed a session. An earlier release did not record
-    /// that.
-    #[serde(default = "is_from_earlier_release")]
+    /// The client has sent a SUBSCRIBE, or resumed a session.
     pub(super) may_have_subscribed: bool,
 }
 

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_module_has_the_path_that_it_had_in_the_releases() {
+    fn a_module_has_its_released_path() {
         for (module, target) in [
             ("tidegate_brokers::health::checker", "tidegate::health::checker"),
             ("tidegate_gossip::core", "tidegate::cluster::core"),

@@ -235,7 +235,7 @@ pub enum PickReason {
     /// Least connections per weight over the tier.
     LeastConnections,
     /// Least connections among the endpoints of the own zone. It is handed over to a new process as
-    /// `LeastConnections`, because earlier releases do not know this reason.
+    /// `LeastConnections`, because 0.8.0 does not know this reason.
     #[serde(rename = "LeastConnections", skip_deserializing)]
     OwnZone,
     /// The endpoint's turn.

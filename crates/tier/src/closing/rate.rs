@@ -47,7 +47,7 @@ impl JobReport {
 /// The jobs of one other member.
 #[derive(Clone, Debug, Default)]
 pub struct MemberJobs {
-    /// The member's jobs. `None`: its release reports none.
+    /// The member's jobs. `None`: no record with them is known.
     pub reports: Option<Vec<JobReport>>,
     /// The member closes all its clients, or is about to.
     pub is_shutting_down: bool,

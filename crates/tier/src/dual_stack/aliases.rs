@@ -1,7 +1,7 @@
 //! The addresses of a pool that are no endpoints, and what orders and members' records mean that
 //! name one.
 //!
-//! Earlier releases have an endpoint for each address, so their records and orders do name them.
+//! Stored orders may name them, and so may a member that has an endpoint for each address.
 
 use crate::endpoint::EndpointId;
 use crate::members::peer::{PoolFacts, ReportedHealth};

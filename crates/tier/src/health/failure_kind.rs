@@ -14,8 +14,7 @@ pub enum FailureKind {
     ApiClosed,
     /// As [`Self::ApiClosed`], but in the first minute, in which the broker is down.
     Starting,
-    /// The broker accepts the connection, and closes it without reading. Earlier releases also send
-    /// this for the next kind.
+    /// The broker accepts the connection, and closes it without reading.
     Closes,
     /// The broker reads the CONNECT, and closes without a CONNACK.
     ClosesAfterConnect,

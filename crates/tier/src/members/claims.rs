@@ -2,8 +2,7 @@
 //! `balance::claims` has the rules.
 //!
 //! A claim is part of its member's record. An answer is a record that is sent to the claiming
-//! member alone, and names the claim that was received before the record was read. Releases without
-//! claims skip both sections.
+//! member alone, and names the claim that was received before the record was read.
 
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;

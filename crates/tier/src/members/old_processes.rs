@@ -29,8 +29,7 @@ impl ClusterView {
     /// connections. A double count would refuse clients at their source's limit, or send them to a
     /// backup. The former name is still the old process's if its generation is the lower one.
     ///
-    /// An old process that is `Leaving` always counts: it has been replaced, and one of 0.5.0 only
-    /// joins after the new process, so its generation would mislead.
+    /// An old process that is `Leaving` always counts, because it has been replaced.
     pub(crate) fn count_old_processes_once(&mut self) {
         for index in 0..self.members.len() {
             let old = &self.members[index];

@@ -1,7 +1,6 @@
 //! Drains that follow a broker's own name to a new address.
 //!
-//! Such a drain is an ordinary one of an address, with a hash of the name as its value. Earlier
-//! releases ignore that value, and store it and pass it on. So they obey the drain, and can end it.
+//! Such a drain is an ordinary one of an address, with a hash of the name as its value.
 //!
 //! Each member applies the drain to the addresses that it has for the name. When it sees that
 //! address change, it also moves the order. Members whose name servers disagree see no change, so

@@ -53,8 +53,8 @@ pub struct KnownEndpoint {
 pub struct Decision {
     /// The endpoint.
     pub endpoint: EndpointId,
-    /// The endpoint and its aliases. The order is written for each, because earlier releases do
-    /// not know that they are one broker.
+    /// The endpoint and its aliases. The order is written for each, because another member may not
+    /// know that they are one broker.
     pub addresses: Vec<EndpointId>,
     /// No pool uses the address: see [`KnownEndpoint::is_unused`].
     pub is_unused: bool,

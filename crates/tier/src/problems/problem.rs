@@ -328,15 +328,11 @@ impl Problem {
             // A broker that is cut off is degraded, and its cluster waits for it.
             C::BrokerSlow => self.cause == C::BrokersSplit && self.pool == other.pool,
             C::PoolsDiffer => self.cause == C::FileNotInForce,
-            // What an earlier release says of a pool or of refusals, this one has said better.
+            // A member without facts states its problems itself. The facts of the others describe
+            // its pool better.
             C::Other if other.pool.is_some() => {
                 let covers = other.level == Severity::Warn || stops_all;
                 covers && self.cause != C::Other && other.pool == self.pool
-            }
-            C::Other if other.text.contains(" clients are refused: ") => {
-                stops_all
-                    || cuts_clients && self.cause == C::BrokerDown
-                    || matches!(self.cause, C::ClientsRefused | C::ClientsUnserved)
             }
             _ => false,
         }

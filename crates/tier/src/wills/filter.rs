@@ -28,9 +28,6 @@ pub enum FilterKey {
     /// A will's topic. Only a CONNECT that has found no hold by its id waits for the query, so it
     /// has two.
     Topic(WillKey),
-    /// The first bit of a topic, which is all that builds of commit 8d595452 set. For queries that
-    /// no client waits for.
-    TopicOfAnyRelease(WillKey),
 }
 
 impl FilterKey {
@@ -44,7 +41,6 @@ impl FilterKey {
         let (key, count) = match self {
             Self::Id(key) => (key.0.get(), 5),
             Self::Topic(key) => (key.0.get(), 2),
-            Self::TopicOfAnyRelease(key) => (key.0.get(), 1),
         };
         let bit = move |index: u64| key.wrapping_add(index * (key >> 32 | 1)) % (bytes as u64 * 8);
         (0..count).map(move |index| usize::try_from(bit(index)).unwrap_or(0))

@@ -98,8 +98,7 @@ impl Tenant {
     }
 }
 
-/// The hashes by which a client is recognised. Earlier builds send fewer: commit c892cfc only
-/// `login`, and commit 8d595452 no `tenant`.
+/// The hashes by which a client is recognised.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientKeys {
     /// The hash of the client id.
@@ -153,9 +152,9 @@ pub struct Comeback {
     pub stage: ComebackStage,
 }
 
-/// A [`Comeback`] between processes. Releases before 0.2 know no [`ComebackStage::Unserved`], and
-/// would drop a whole batch for it. So its client id has a key of its own, and they see a comeback
-/// of nobody. The same goes for [`ComebackStage::Denied`] and 0.2.0.
+/// A [`Comeback`] between processes. 0.8.0 sends and expects [`ComebackStage::Unserved`] and
+/// [`ComebackStage::Denied`] as a refused comeback without keys, with the client id in a field of
+/// its own.
 #[derive(Serialize, Deserialize)]
 struct SentComeback {
     keys: ClientKeys,
@@ -220,8 +219,7 @@ impl Comeback {
         by_topic.searched_topic().map(|_| by_topic)
     }
 
-    /// The topic by which this comeback may end a hold. Builds of commit 8d595452 report an
-    /// accepted client by id and topic at once.
+    /// The topic by which this comeback may end a hold.
     fn searched_topic(&self) -> Option<WillKey> {
         self.keys.topic.filter(|_| match self.stage {
             ComebackStage::Connecting => self.keys.id.is_none(),

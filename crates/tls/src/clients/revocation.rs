@@ -241,9 +241,8 @@ impl Revocation {
         lists.into_iter().flat_map(|list| {
             let key_id = list.key_id.as_deref().unwrap_or_default();
             let issuer = &*list.issuer.written;
-            // Earlier releases ignore a list that encodes its issuer's name differently than the CA
-            // does, and issue tickets to the clients that it revokes. This marker changes the
-            // fingerprint, so that those tickets are not valid here.
+            // 0.8.0 has this marker for a list that encodes its issuer's name differently than the
+            // CA does. Without it, its sessions would not resume here.
             let reencoded = list.is_reencoded.then_some(&b"respelt"[..]);
             [issuer, key_id].into_iter().chain(reencoded).chain(list.serials())
         })

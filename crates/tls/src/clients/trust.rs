@@ -140,9 +140,7 @@ impl Fingerprint {
         authorities: &[&CertificateFacts],
         revocation: &Revocation,
     ) -> Self {
-        // Earlier releases let every certificate in `client_ca` sign others, even a device's own. A
-        // client with a certificate forged that way could renew its ticket for ever. This marker
-        // changes the fingerprint, so that those tickets are not valid here.
+        // 0.8.0 has this marker. Without it, its sessions would not resume here.
         let has_devices = authorities.iter().any(|facts| facts.may_sign().is_err());
         let devices = has_devices.then_some(&b"devices do not sign"[..]);
         let authorities: BTreeSet<&[u8]> =
@@ -158,8 +156,7 @@ impl Fingerprint {
         let listener = port.as_deref().unwrap_or(listener);
         let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("its name says TLS 1.3");
         let mut hash = suite.common.hash_provider.start();
-        // Without a limit there is no part for it, so that the tickets of earlier releases stay
-        // valid.
+        // Without a limit there is no part for it, so that the tickets of 0.8.0 stay valid.
         let limit = intermediates_max.as_ref().map(std::slice::from_ref);
         let parts = [listener.as_bytes(), auth].into_iter().chain(limit).chain(devices);
         // A client that got in while its CA had no list must not resume where lists are demanded.

@@ -54,16 +54,15 @@ pub(crate) fn pairs<'k>(
     };
     pairs.sort();
     pairs.dedup();
-    // Clients that send no server name get the first pair, so layouts that earlier releases ignored
-    // come last.
+    // Clients that send no server name get the first pair, so the order must not change: the
+    // default, the plain layouts, the others.
     pairs.sort_by_key(|pair| (!is_default(pair), !is_plain_in(folder, pair)));
     let pair =
         |(cert, key)| PairSettings { config_key: KEY.to_owned(), cert, key, client_ca: None };
     Some(pairs.into_iter().map(pair).collect())
 }
 
-/// Whether this pair has one of the layouts that all releases read, such as `NAME.crt` with
-/// `NAME.key`. Earlier releases ignored the others.
+/// Whether this pair has one of the plain layouts, such as `NAME.crt` with `NAME.key`.
 pub(crate) fn is_plain(settings: &ServerSettings, pair: &PairSettings) -> bool {
     let folder = settings.cert_dir.as_deref().unwrap_or_else(|| Path::new(""));
     is_plain_in(folder, &(pair.cert.clone(), pair.key.clone()))

@@ -151,7 +151,7 @@ fn members_to_ask(view: &ClusterView, is_first: bool) -> Vec<SocketAddr> {
 
 fn can_reply(member: &Member) -> bool {
     match member.state {
-        // Releases that report no jobs do not know the query.
+        // A member reports jobs once it has started.
         MemberState::Alive | MemberState::Leaving => {
             !member.is_deaf && !member.is_indirect && member.jobs().is_some()
         }

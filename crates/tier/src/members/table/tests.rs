@@ -74,7 +74,7 @@ fn the_connections_of_an_upgraded_instance_count_exactly_once_at_each_step() {
         (update("a.old-00ff", 2, 10, 7), 7),
         (update("a", 3, 10, 0), 7),
         (leaving(update("a.old-00ff", 2, 11, 7)), 7),
-        // An old process of 0.5.0 joins after the new one.
+        // An old process joins after the new one.
         (update("b", 1, 10, 0), 7),
         (leaving(update("b.old-00ff", 2, 10, 5)), 12),
     ] {
