@@ -16,7 +16,7 @@ set -euo pipefail
 # With --quick, the first form runs several tests at a time. Without it, the tests also take measurements, so they run one by one.
 # LOADGEN is the example loadgen, by default that of the same build as TIDEGATE.
 # PAHO_JAVA is the jar of Paho Java for MQTT 3, by default fetched with Maven.
-# RELEASED is the binary of an earlier release, for the mixed tier. scripts/package/build-released.sh builds one.
+# RELEASED is the binary of the last release, for the mixed tier. scripts/package/build-released.sh builds one.
 command_acceptance() {
     local tests=. options=(--numprocesses=auto --maxschedchunk=1)
     if [[ ${1-} == test_*.py* ]]; then
@@ -106,7 +106,7 @@ command_busy() {
 #   testbed.sh chains [SEED | FIRST-LAST]... [--print]     only these seeds; each combines several deviations
 #
 # --print shows each chain, with the cause that each server states for a refusal.
-# RELEASED is the binary of an earlier release: no chain that it and HAProxy serve may be lost, except on purpose.
+# RELEASED is the binary of the last release: no chain that it and HAProxy serve may be lost, except on purpose.
 # Exits with 0 if all differences are among those in testbed/chains/differences.py, with 1 if one is not, and with 2 if there is no result.
 command_chains() {
     # The machine's settings of OpenSSL must decide nothing, for HAProxy or for the clients.
@@ -170,7 +170,7 @@ command_compose() {
 #   testbed.sh devices resumption                          OpenSSL, Go, Java and Chromium resume their sessions, also on other instances
 #
 # The libraries are Debian's, but Mbed TLS 3 and 4 need micromamba. One that is not to be had is named and skipped.
-# RELEASED is the binary of an earlier release: no device that it serves may be lost, and sessions move to it and from it.
+# RELEASED is the binary of the last release: no device that it serves may be lost, and sessions move to it and from it.
 # Exits with 0 if the rules in testbed/devices/verdict.py hold, with 1 if one does not, and with 2 if there is no result.
 command_devices() {
     # shellcheck source=scripts/testbed/devices/build.sh
@@ -184,7 +184,7 @@ command_devices() {
 #
 #   testbed.sh distance [ROW]... [--megabits N]    all rows take five minutes. A ROW may be a pattern; --list prints their names
 #
-# RELEASED is the binary of an earlier release, whose memory is compared as well. Needs /dev/net/tun and network namespaces.
+# RELEASED is the binary of the last release, whose memory is compared as well. Needs /dev/net/tun and network namespaces.
 # Exits with 0 if no row is worse behind tidegate, with 1 if one is, and with 2 if one has no result.
 command_distance() {
     launch distance "$@"
@@ -258,7 +258,7 @@ command_imports() {
 #   testbed.sh incidents record FOLDER [--minutes 21] [--only NAME]...
 #   testbed.sh incidents generate FOLDER/recorded.json...                writes deploy/prometheus/incidents.test.yml
 #
-# RELEASED is the earlier release in upgrades and rollbacks, by default the last one.
+# RELEASED is the release from which the upgrades start, by default the last one.
 command_incidents() {
     case ${1-} in
     record)

@@ -55,14 +55,3 @@ tests:
       - expr: 'sum by (alertname, severity) (ALERTS{alertstate="firing"})'
         eval_time: 77d
         exp_samples: [{labels: '{alertname="TidegateCertificateExpires",severity="warning"}', value: 1}]
-  # An instance of the first release, which does not tell when a certificate began.
-  - interval: 1h
-    input_series:
-      - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x450'}
-      - series: 'tidegate_certificate_expiry_timestamp_seconds{instance="a:9090",listener="mqtts",certificate="CN=x"}'
-        values: '518400x200'
-    promql_expr_test:
-      - {expr: 'ALERTS', eval_time: 3d}
-      - expr: 'sum by (alertname, severity) (ALERTS{alertstate="firing"})'
-        eval_time: 5d
-        exp_samples: [{labels: '{alertname="TidegateCertificateExpires",severity="warning"}', value: 1}]

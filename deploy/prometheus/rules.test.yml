@@ -131,10 +131,10 @@ tests:
   - interval: 15s
     input_series:
       - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x60'}
-      - {series: 'tidegate_endpoint_source_ports_free{namespace="x",instance="a:9090",pool="emqx",endpoint="b1"}', values: '4000x40'}
-      - {series: 'tidegate_endpoint_source_ports_free{namespace="y",instance="a:9090",pool="emqx",endpoint="b1"}', values: '25296x40'}
-      - {series: 'tidegate_local_ports{namespace="x",instance="a:9090"}', values: '28232x40'}
-      - {series: 'tidegate_local_ports{namespace="y",instance="a:9090"}', values: '55296x40'}
+      - {series: 'tidegate_endpoint_source_ports_fast_free{namespace="x",instance="a:9090",pool="emqx",endpoint="b1"}', values: '4000x40'}
+      - {series: 'tidegate_endpoint_source_ports_fast_free{namespace="y",instance="a:9090",pool="emqx",endpoint="b1"}', values: '25296x40'}
+      - {series: 'tidegate_local_ports_fast{namespace="x",instance="a:9090"}', values: '28232x40'}
+      - {series: 'tidegate_local_ports_fast{namespace="y",instance="a:9090"}', values: '55296x40'}
     promql_expr_test:
       - expr: 'ALERTS{alertstate="firing"}'
         eval_time: 2m
@@ -201,17 +201,6 @@ tests:
       - expr: 'sum by (alertname, namespace) (ALERTS{alertstate="firing"})'
         eval_time: 96m
         exp_samples: [{labels: '{alertname="TidegateClientsLost",namespace="x"}', value: 1}]
-
-  # An instance without [cluster] is rolled back to 0.6.0, and its clients do not come back.
-  - interval: 15s
-    input_series:
-      - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x80'}
-      - {series: 'tidegate_connections_joined{instance="a:9090",listener="mqtts"}', values: '100x8 0x71'}
-      - {series: 'tidegate_old_process_connections{instance="a:9090"}', values: '0x8 stale'}
-    promql_expr_test:
-      - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 18m
-        exp_samples: [{labels: '{alertname="TidegateClientsLost"}', value: 1}]
 
   # The clock of one instance is an hour off.
   - interval: 15s

@@ -128,28 +128,14 @@ groups:
         #
         # After an upgrade, clients with TLS stay with the old process. They join the peak a minute later, because a connection that is
         # moving can be counted by both processes.
-        #
-        # 0.6.0 and earlier do not export these clients. While such an instance sees an old process, which is a leaving member, the tier's
-        # counts of the brokers stand in. Without [cluster] it has no such counts, so the alert rests for ten minutes after a rollback.
         expr: |
-          (
-            sum by (namespace) (max by (namespace, pool, endpoint) (tidegate_endpoint_connections{scope="cluster"}))
-            and on (namespace)
-            (tidegate_cluster_members{state="leaving"} > 0 unless on (namespace, instance) tidegate_old_process_connections)
-            or
-            sum by (namespace) (tidegate_connections_joined or tidegate_old_process_connections)
-          )
+          sum by (namespace) (tidegate_connections_joined or tidegate_old_process_connections)
             < 0.7 * max_over_time(sum by (namespace) (
               tidegate_connections_joined or tidegate_old_process_connections and tidegate_old_process_connections offset 1m > 0
             )[1h:1m])
             < max_over_time(sum by (namespace) (
               tidegate_connections_joined or tidegate_old_process_connections and tidegate_old_process_connections offset 1m > 0
             )[1h:1m]) - 10
-          unless on (namespace)
-          (
-            tidegate_connections_joined and on (namespace, instance) last_over_time(tidegate_old_process_connections[10m])
-            unless on (namespace, instance) (tidegate_old_process_connections or tidegate_cluster_members)
-          )
           unless on (namespace)
           ALERTS{alertname=~"TidegateNoEndpoint|TidegateConnectsFail|TidegateInstanceFull|TidegateCertificateExpires",alertstate="firing",severity="critical"}
         for: 5m
@@ -168,13 +154,10 @@ groups:
 
       - alert: TidegateCertificateExpires
         # Tools renew a certificate when a third of its lifetime is left. At a sixth, half of that time has passed without a renewal.
-        # The first release does not export the start of validity; for it the limit is two days.
         expr: |
           min by (namespace, listener) (
-              tidegate_certificate_expiry_timestamp_seconds - time() < clamp_max(
-                (tidegate_certificate_expiry_timestamp_seconds - tidegate_certificate_not_before_timestamp_seconds) / 6, 14 * 86400)
-            or
-              (tidegate_certificate_expiry_timestamp_seconds unless tidegate_certificate_not_before_timestamp_seconds) - time() < 2 * 86400
+            tidegate_certificate_expiry_timestamp_seconds - time() < clamp_max(
+              (tidegate_certificate_expiry_timestamp_seconds - tidegate_certificate_not_before_timestamp_seconds) / 6, 14 * 86400)
           )
         # Eight hours are a night.
         labels: {severity: "{{ if lt $value 28800.0 }}critical{{ else }}warning{{ end }}"}
@@ -367,13 +350,10 @@ groups:
 
       - alert: TidegateSourcePorts
         # Each local address can have as many connections to one broker as there are local ports, 28 thousand by default.
-        # Before Linux 6.8, only half of them are fast. The second part is for instances of 0.2.0 and earlier.
+        # Before Linux 6.8, only half of them are fast.
         expr: |
           min by (namespace, instance, pool, endpoint) (tidegate_endpoint_source_ports_fast_free)
             < on (namespace, instance) group_left () 0.2 * max by (namespace, instance) (tidegate_local_ports_fast)
-          or
-          min by (namespace, instance, pool, endpoint) (tidegate_endpoint_source_ports_free)
-            < on (namespace, instance) group_left () 0.2 * max by (namespace, instance) (tidegate_local_ports)
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -60,4 +60,6 @@ done
 need_python scripts/deploy/requirements.txt
 python3 scripts/deploy/dashboard.py
 python3 scripts/deploy/queries.py
+[ -n "$(./scripts/package/build-released.sh --source)" ] ||
+    skip_unavoidably "the values of the last release's chart" "git is missing, or this clone lacks that commit"
 python3 scripts/deploy/check.py "$binary" "$TIDEGATE_TOOLS/venv/bin/kubectl"

@@ -306,8 +306,9 @@ def check_helm(tidegate):
         except helm_python.HelmError as error:
             if word not in str(error):
                 miss(f"helm: {values} is refused without naming {word}: {error}")
-    for fault in releases.released_values(RELEASED_VALUES):
-        miss(f"helm, the values of the last release: {fault}")
+    if released := releases.released_chart():
+        for fault in releases.released_values(released, RELEASED_VALUES):
+            miss(f"helm, the values of the last release: {fault}")
     checks = (
         releases.secrets,
         releases.bad_configuration,

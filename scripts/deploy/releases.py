@@ -8,6 +8,7 @@ import json
 import pathlib
 import re
 import shutil
+import subprocess
 import tempfile
 import tomllib
 from collections.abc import Iterator
@@ -18,8 +19,6 @@ import yaml
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/tidegate"
-# The chart of c892cfc.
-RELEASED = ROOT / "tests/fixtures/released/chart"
 MUTUAL_TLS = yaml.safe_load((CHART / "values-mtls.yaml").read_text())
 # The values that the manual shows.
 ADMIN_TLS = yaml.safe_load(
@@ -53,10 +52,16 @@ def render_in(cluster: Objects, values: Json, is_upgrade: bool = True, defaults:
         return render(values, chart, is_upgrade)
 
 
-def render_released(values: Json) -> Objects:
+def released_chart() -> pathlib.Path | None:
+    """The chart of the last release. None: this clone lacks that commit."""
+    source = subprocess.check_output([ROOT / "scripts/package/build-released.sh", "--source"], text=True).strip()
+    return pathlib.Path(source, "deploy/helm/tidegate") if source else None
+
+
+def render_released(released: pathlib.Path, values: Json) -> Objects:
     """Renders the released chart with today's version, which labels and the image's tag are meant to follow."""
     with tempfile.TemporaryDirectory() as folder:
-        chart = shutil.copytree(RELEASED, pathlib.Path(folder, "tidegate"))
+        chart = shutil.copytree(released, pathlib.Path(folder, "tidegate"))
         shutil.copy(CHART / "Chart.yaml", chart)
         return render(values, chart)
 
@@ -84,26 +89,24 @@ def lost(old: Any, new: Any, path: str = "") -> Iterator[str]:
         yield f"{path}: {old!r} became {new!r}"
 
 
-def released_values(sets: dict[str, Json]) -> Iterator[str]:
+def released_values(released: pathlib.Path, sets: dict[str, Json]) -> Iterator[str]:
     """The values of the released chart give the same configuration, and objects that have all they had."""
     for name, values in sets.items():
-        old = render_released(values)
+        old = render_released(released, values)
         wanted = configuration(old)
-        # An intended change: EMQX's own check no longer takes a starting node for a started one.
-        health = wanted.get("pools", {}).get("emqx", {}).get("health", {})
-        if "config" not in values and health == {"probe": "http", "interval": "2s"}:
-            health["fallback_path"] = "/api/v5/status"
-        # Another: a monitor gets the token that only reads.
+        # An intended change: a monitor gets the token that only reads.
         for monitor in of_kind(old, "PodMonitor").values():
             monitor["spec"]["podMetricsEndpoints"][0]["authorization"]["credentials"]["key"] = "read.token"
             wanted["admin"] |= {"token_file": "/etc/tidegate/secrets/read.token", "write_token_file": wanted["admin"]["token_file"]}
-        del old["ConfigMap/edge" if "fullnameOverride" in values else "ConfigMap/tidegate"]
+        # The configuration is compared below. Hooks have a copy of it, and the name of the ConfigMap its checksum.
+        for hook in (of_kind(old, "Pod") | of_kind(old, "Job")).values():
+            hook["spec"].get("template", hook)["metadata"]["annotations"].pop("tidegate/config")
+        (config_map,) = of_kind(old, "ConfigMap")
+        del old[config_map]
         for workload in (of_kind(old, "Deployment") | of_kind(old, "DaemonSet")).values():
-            # The name of the ConfigMap has the checksum now.
-            template = workload["spec"]["template"]
-            del template["metadata"]["annotations"]["checksum/config"]
-            template["spec"]["volumes"] = [volume for volume in template["spec"]["volumes"] if volume["name"] != "config"]
-        for way, new in (("values", render(values)), ("--reuse-values", render_in({}, values, defaults=RELEASED))):
+            pod = workload["spec"]["template"]["spec"]
+            pod["volumes"] = [volume for volume in pod["volumes"] if volume["name"] != "config"]
+        for way, new in (("values", render(values)), ("--reuse-values", render_in({}, values, defaults=released))):
             yield from (f"{name}, {way}: {path}" for path in lost(old, new))
             if configuration(new) != wanted:
                 yield f"{name}, {way}: the configuration has changed to {configuration(new)}"

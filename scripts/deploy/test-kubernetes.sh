@@ -5,7 +5,7 @@
 # route out, and ends with this script.
 #
 # TIDEGATE      the binary for the image [default: the static build of scripts/build-image.sh]
-# RELEASED      the binary of c892cfc, whose chart is in tests/fixtures/released [default: from scripts/package/build-released.sh]
+# RELEASED      the binary of the last release [default: from scripts/package/build-released.sh]
 # --ipv6        the cluster has only IPv6, and only the tests that install the chart and the kustomize files run
 # --rollouts N  how many rollouts in a row, each followed by a change of the number of pods [default: 1]
 set -euo pipefail
@@ -28,8 +28,10 @@ need containerd=containerd runc=runc iptables=iptables ip=iproute2 sysctl=procps
 need_python || exit 2
 need_conda_environment kubernetes kubernetes-{server,node,client}=1.34 kubernetes-helm=4 etcd coredns cni-plugins ||
     refuse "micromamba did not provide Kubernetes"
-RELEASED=${RELEASED:-$(./scripts/package/build-released.sh c892cfc)}
-[ -n "$RELEASED" ] || refuse "the upgrade needs the history of this repository"
+RELEASED=${RELEASED:-$(./scripts/package/build-released.sh)}
+RELEASED_SOURCE=$(./scripts/package/build-released.sh --source)
+export RELEASED_SOURCE
+[ -n "$RELEASED_SOURCE" ] || refuse "the upgrade needs the history of this repository"
 
 folder=$(mktemp -d -t tidegate-kubernetes.XXXXXX)
 cgroup=$(basename "$folder")

@@ -85,10 +85,8 @@ run_helpers() {
     ./scripts/sim.sh --build
 }
 
-# The tests on Kubernetes upgrade from the first chart, of c892cfc.
 run_releases() {
     last_release
-    ./scripts/package/build-released.sh c892cfc
 }
 
 # It fetches what the lanes in real time would unpack beside each other's tests. A command does that before it prints its help.

@@ -1,8 +1,8 @@
 //! One sort for all code that is seldom run.
 //!
 //! The standard library compiles its sort anew for each closure, to about 20 kB. A hundred of those
-//! were a tenth of the binary and of its build. This sorts indices through one `dyn` comparison
-//! instead. It allocates, so the data path and the picker keep the library's sort.
+//! would be a tenth of the binary and of its build. This sorts indices through one `dyn`
+//! comparison instead. It allocates, so the data path and the picker keep the library's sort.
 
 use std::cmp::Ordering;
 

@@ -37,7 +37,7 @@ class Limit(Difference):
     """Only HAProxy serves the chain."""
 
     applies: Callable[[Chain], bool]
-    # An earlier release has served such chains, and this one refuses them on purpose.
+    # The last release serves such chains, and this one refuses them on purpose.
     is_new: bool = False
     # How tidegate's refusal has to begin, so that another one cannot hide behind this limit.
     cause: str = ""

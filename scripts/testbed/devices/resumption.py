@@ -50,7 +50,7 @@ Client = Callable[[Version, Sequence[str]], Awaitable[Visit]]
 async def check(folder: Path) -> bool:
     released = os.environ.get("RELEASED")
     if not released:
-        skip("resumption on an earlier release", "RELEASED is not set", is_avoidable=False)
+        skip("resumption on the last release", "RELEASED is not set", is_avoidable=False)
     moves = [move for move in MOVES if released or RELEASED not in move.hosts]
     pki = Pki(folder)
     await pki.create_servers(Key.P256)

@@ -124,10 +124,6 @@ class Servers:
         instance = Instance(setup.name.lower(), HOSTS[setup], self._folder)
         check = await call(program, "check", "-c", str(instance.write_config(self._tidegate_config(setup))))
         if check.returncode != 0:
-            # The same file without legacy_pool has passed.
-            if setup == Setup.RELEASED_LEGACY and "legacy_pool" in check.stdout + check.stderr:
-                print("RELEASED has no legacy_pool, so it only runs with default settings")
-                return
             raise SetupError(f"{setup}: {check.stdout}{check.stderr}")
         cleanup.callback(instance.kill)
         instance.spawn(program)

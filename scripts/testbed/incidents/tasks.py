@@ -79,7 +79,7 @@ class Level(Task):
 
 
 class Upgrade(Task):
-    """A task: new processes take over from those of 0.6.0, which keep the clients with TLS for 15 minutes."""
+    """A task: new processes take over from those of another release, which keep the clients with TLS for 15 minutes."""
 
     def binaries(self) -> tuple[str, str]:
         """Returns the binary of the old processes, and that of the new ones."""
@@ -117,25 +117,8 @@ class Loss_In_Upgrade(Upgrade):
         await self.lose_devices()
 
 
-class Rollback(Upgrade):
-    """A task: processes of 0.6.0 take over again."""
-
-    def binaries(self) -> tuple[str, str]:
-        return binary(), released()
-
-
-class Loss_In_Rollback(Rollback):
-    """Half of the devices leave after processes of 0.6.0 have taken over again."""
-
-    alert = "TidegateClientsLost", 480
-
-    async def strike(self) -> None:
-        await super().strike()
-        await self.lose_devices()
-
-
 class Lone_Upgrade(Upgrade):
-    """A task: the upgrade of a single instance without [cluster], from 0.6.0."""
+    """A task: the upgrade of a single instance without [cluster]."""
 
     size = 1
 
@@ -151,13 +134,3 @@ class Loss_In_Lone_Upgrade(Lone_Upgrade):
     async def strike(self) -> None:
         await super().strike()
         await self.lose_devices()
-
-
-class Lone_Rollback(Lone_Upgrade):
-    """A task: a process of 0.6.0 takes over a single instance without [cluster] again."""
-
-    # 0.6.0 has no metric with the clients of the old process there.
-    counts_devices = False
-
-    def binaries(self) -> tuple[str, str]:
-        return binary(), released()

@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import signal
+from pathlib import Path
 
 import pytest
 
@@ -15,8 +16,6 @@ from ..process import run, until
 from . import brokers, cluster
 from .installation import CHART, CLIENTS, HOLDS, RESOURCES, signal_container, values
 from .namespace import TIMEOUT_S, eventually
-
-RELEASED_CHART = brokers.ROOT / "tests/fixtures/released/chart"
 
 
 async def create_secrets(site):
@@ -93,7 +92,7 @@ async def test_upgrade_from_the_last_release(fresh):
         "resources": RESOURCES,
         "brokers": {"selector": brokers.LABELS, "proxyProtocol": "off", "probe": "mqtt"},
     }
-    await fresh.helm("install", chosen, RELEASED_CHART)
+    await fresh.helm("install", chosen, Path(os.environ["RELEASED_SOURCE"], "deploy/helm/tidegate"))
     await fresh.settled()
     await fresh.connect()
     secrets = await fresh.namespace.get("secrets/tidegate")

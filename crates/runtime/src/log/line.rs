@@ -1,5 +1,5 @@
 //! Builds a line of the access log, as the subscriber would write it. The subscriber and
-//! `core::fmt` took as many instructions for that line as all the rest of the connection.
+//! `core::fmt` would take as many instructions for that line as the rest of the connection.
 
 use super::LogFormat;
 use super::fields::is_one_word;
