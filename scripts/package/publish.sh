@@ -41,7 +41,7 @@ if gh release view "$tag" --repo "$repository" >/dev/null 2>&1; then
 else
     manual=${GITHUB_SERVER_URL:-https://github.com}/$repository/blob/$tag/docs
     gh release create "$tag" --repo "$repository" --verify-tag --title "tidegate $version" --notes-file - "$files"/* <<NOTES
-Before you upgrade, read the [upgrade steps]($manual/upgrading.md). The manual describes [the files]($manual/install.md#release-files).
+Before you upgrade, read the [changelog](${manual%/docs}/CHANGELOG.md). The manual describes [the files]($manual/install.md#release-files).
 
 The image is for x86-64 and arm64: \`docker pull $image:$version\`
 NOTES

@@ -197,7 +197,7 @@ fn manual_links(text: &str) -> Vec<&str> {
 }
 
 #[test]
-fn links_of_messages_alerts_and_earlier_releases_lead_to_their_subject() {
+fn links_of_messages_alerts_and_the_last_release_lead_to_their_subject() {
     let released = read("tests/fixtures/released/manual.txt");
     let folders = ["src", "crates", "config", "deploy", "examples", "scripts"];
     let sources = folders.into_iter().flat_map(files);
@@ -218,10 +218,7 @@ fn links_of_messages_alerts_and_earlier_releases_lead_to_their_subject() {
 #[test]
 fn the_index_lists_every_page() {
     let index = read("docs/README.md");
-    // The first release links to packet-limits.md, which only leads on to its subject.
-    let is_missing = |name: &&str| {
-        !["README.md", "packet-limits.md"].contains(name) && !index.contains(&format!("]({name})"))
-    };
+    let is_missing = |name: &&str| *name != "README.md" && !index.contains(&format!("]({name})"));
     let pages = pages();
     let names = pages.iter().filter_map(|page| page.strip_prefix("docs/"));
     let missing: Vec<_> = names.filter(is_missing).map(str::to_owned).collect();
