@@ -1,6 +1,6 @@
-//! Compatibility with the first release: its order file, and its protocol on the reload socket. It
-//! wrote the fixtures in `tests/fixtures/released`. Unit tests cover its messages to members and
-//! processes.
+//! Compatibility with released programs: their stored orders, and their protocol on the reload
+//! socket. They wrote the fixtures in `tests/fixtures/released`. Unit tests cover their messages to
+//! members and processes.
 
 use crate::running::{BINARY, RunningBinary, free_port};
 use crate::support::certs::Folder;
@@ -20,12 +20,12 @@ struct Instance {
     running: RunningBinary,
     admin: SocketAddr,
     folder: Folder,
-    /// The order file, written by the first release and then by this one.
+    /// The order file, written by a release and then by this one.
     orders: PathBuf,
 }
 
 impl Instance {
-    async fn start() -> Self {
+    async fn start(state: &str) -> Self {
         let folder = Folder::new();
         let (mqtt, admin) = (free_port(), free_port());
         let text = format!(
@@ -34,7 +34,9 @@ impl Instance {
         );
         let file = folder.write("tidegate.toml", &text);
         let orders = folder.path().join("lb-1.orders.json");
-        std::fs::copy(format!("{FIXTURES}/lb-1.orders.json"), &orders).unwrap();
+        for stored in std::fs::read_dir(format!("{FIXTURES}/{state}")).unwrap().flatten() {
+            std::fs::copy(stored.path(), folder.path().join(stored.file_name())).unwrap();
+        }
         let mut command = Command::new(BINARY);
         command.args(["run", "-c"]).arg(&file);
         command.env("RUNTIME_DIRECTORY", folder.path()).env_remove("STATE_DIRECTORY");
@@ -65,16 +67,24 @@ fn orders(text: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn orders_that_the_first_release_stored_hold_and_are_stored_as_it_reads_them() {
-    const RULE: &str = "WHAT OPERATORS SAID IS STORED in the format of the first release: an upgrade, and the way back, must not lose a \
+async fn orders_that_a_release_stored_hold_and_are_stored_as_it_reads_them() {
+    for state in ["state-0.1.0", "state-0.8.0"] {
+        assert_orders_hold(state).await;
+    }
+}
+
+async fn assert_orders_hold(state: &str) {
+    const RULE: &str = "WHAT OPERATORS SAID IS STORED in a released format: an upgrade, and the way back, must not lose a \
         drain or a ban. Keys keep their names and meanings; new ones are optional. The fixture is never written anew.";
-    let instance = Instance::start().await;
+    let instance = Instance::start(state).await;
     let drains = instance.json(&["drains"]);
     let shown = |order: &Value| {
         let keys = ["order", "pool", "endpoint", "by", "reason"];
         keys.map(|key| order[key].as_str().unwrap().to_owned())
     };
     let mut drains: Vec<_> = drains["drains"].as_array().unwrap().iter().map(shown).collect();
+    // A unit test has the drain by name, and the bans that have ended by now.
+    drains.retain(|[_, _, endpoint, ..]| endpoint != "127.0.71.7:1883");
     drains.sort();
     let expected = [
         ["drain", "emqx", "127.0.71.9:1883", "lb-1", "disk \"full\""],
@@ -83,7 +93,8 @@ async fn orders_that_the_first_release_stored_hold_and_are_stored_as_it_reads_th
     ];
     assert_eq!(drains, expected, "{RULE}");
     let bans = instance.json(&["bans"]);
-    let bans = bans["bans"].as_array().unwrap();
+    let bans: Vec<_> =
+        bans["bans"].as_array().unwrap().iter().filter(|ban| ban["left_s"].is_null()).collect();
     assert_eq!(bans.len(), 1, "the other one was taken back: {bans:?}. {RULE}");
     assert_eq!(
         (&bans[0]["cidr"], &bans[0]["reason"]),
@@ -95,14 +106,16 @@ async fn orders_that_the_first_release_stored_hold_and_are_stored_as_it_reads_th
     assert!(instance.run_cli(&["ban", "198.51.100.7"]).status.success());
     let stored = || std::fs::read_to_string(&instance.orders).unwrap();
     wait::until("the new ban is stored", || stored().contains("198.51.100.7")).await;
-    let (today, text) =
-        (orders(&stored()), std::fs::read_to_string(format!("{FIXTURES}/lb-1.orders.json")));
+    let (today, text) = (
+        orders(&stored()),
+        std::fs::read_to_string(format!("{FIXTURES}/{state}/lb-1.orders.json")),
+    );
     for released in orders(&text.unwrap()) {
-        // Revoked orders are deleted after a week.
-        if released["word"]["on"] == false {
+        // Orders are deleted some time after their end.
+        if released["word"]["on"] == false || !released["word"]["until_ms"].is_null() {
             continue;
         }
-        // The first release reads these keys and ignores others.
+        // The release reads these keys and ignores others.
         let is_same = |order: &&Value| {
             let word = released["word"].as_object().unwrap();
             (&order["kind"], &order["subject"]) == (&released["kind"], &released["subject"])
@@ -119,8 +132,8 @@ const RELOAD_RULE: &str = "THE RELOAD SOCKET IS RELEASED: after an upgrade, `sys
     The process says its number in a line, hears a byte, and answers with the JSON of `POST /api/v1/reload`, whose keys stay.";
 
 #[tokio::test]
-async fn the_reload_socket_sends_what_the_first_releases_command_reads() {
-    let instance = Instance::start().await;
+async fn the_reload_socket_sends_what_the_last_releases_command_reads() {
+    let instance = Instance::start("state-0.8.0").await;
     let mut reload_socket =
         BufReader::new(UnixStream::connect(instance.folder.path().join("reload.sock")).unwrap());
     let mut pid = String::new();

@@ -149,8 +149,8 @@ impl OrderFile {
         false
     }
 
-    /// Replaces the file atomically. `is_unread`: it could not be read at the start, so it stays even
-    /// if it has been repaired since.
+    /// Replaces the file atomically. `is_unread`: it could not be read at the start, so it stays
+    /// even if it has been repaired since.
     fn write(&self, orders: Vec<Order>, lifted: LiftedOrders, is_unread: bool) -> io::Result<()> {
         if !load(&self.path).is_ok_and(|saved| saved.is_none() || !is_unread) {
             return Err(io::Error::other(
@@ -251,6 +251,8 @@ fn load(path: &Path) -> io::Result<Option<SavedOrders>> {
 #[cfg(test)]
 mod tests {
     use crate::running::orders::file::*;
+    use tidegate_tier::orders::book::OrderBook;
+    use tidegate_tier::orders::named::NameTag;
     use tidegate_tier::orders::{DRAIN, OrderContent};
 
     fn order() -> Order {
@@ -273,6 +275,36 @@ mod tests {
             path: folder.join(name).with_extension("orders.json"),
             cluster: cluster.map(str::to_owned),
         }
+    }
+
+    #[test]
+    fn a_released_state_directory_keeps_its_meaning_and_is_written_unchanged() {
+        for name in ["lb-1", "lb-2"] {
+            let file = file("tests/fixtures/released/state-0.8.0".as_ref(), name, None);
+            let saved = load(&file.path).unwrap().unwrap();
+            assert_eq!(
+                serde_json::to_vec_pretty(&saved).unwrap(),
+                std::fs::read(&file.path).unwrap()
+            );
+        }
+        let path = "tests/fixtures/released/state-0.8.0/lb-1.orders.json";
+        let mut saved = load(path.as_ref()).unwrap().unwrap();
+        // A member that was stopped may still have a drain that the tier has lifted.
+        saved.orders.push(Order { subject: "10.9.0.1:1883 emqx".into(), ..order() });
+        let book = OrderBook::new("lb-1".into(), Vec::new(), saved.saved_ms);
+        book.restore(saved.orders, &saved.lifted, saved.saved_ms);
+        let view = book.view();
+        let drained = view.drained("emqx").into_iter().map(|endpoint| endpoint.to_string());
+        assert!(drained.eq(["127.0.71.7:1883", "127.0.71.9:1883"]), "{view:?}");
+        let by_name = view.of_endpoints.iter().find(|order| order.name().is_some()).unwrap();
+        assert_eq!(by_name.name(), Some(NameTag::new("broker-3.example.com", by_name.endpoint)));
+        let bans: Vec<_> =
+            view.bans.iter().map(|ban| (ban.network.to_string(), ban.is_automatic)).collect();
+        let expected = [("192.0.2.0/24", false), ("2001:db8:1::/48", false), ("127.9.0.7", true)];
+        assert_eq!(
+            bans,
+            expected.map(|(network, is_automatic)| (network.to_owned(), is_automatic))
+        );
     }
 
     #[test]

@@ -1,16 +1,16 @@
-//! The first release's messages to other members are fixed here, byte for byte, because members of
-//! different releases must understand each other during an upgrade. That release wrote
-//! `tests/fixtures/released/datagrams.txt`, which never changes: see its README.
+//! The last release's messages to other members are fixed here, byte for byte, because members of
+//! two releases must understand each other during an upgrade. tests/fixtures/released/README.md
+//! describes the files.
 
 use crate::datagram::{self, ClusterTag, DatagramHeader, DatagramKind};
 use crate::gossip;
 use crate::keyring::Keyring;
 use crate::parts::{Assembler, split};
-use std::net::SocketAddr;
+use std::collections::HashSet;
 use tidegate_runtime::secret::Secret;
 use tidegate_tier::admission::{DemandReport, TopSource};
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::members::codec::{self, decode, decode_query, encode, encode_query};
+use tidegate_tier::members::codec::{decode, decode_query, encode, encode_query};
 use tidegate_tier::members::counts::KnownLists;
 use tidegate_tier::members::peer::{PoolFacts, ReportedHealth, SourceUsage};
 use tidegate_tier::members::record::{
@@ -22,10 +22,12 @@ use tidegate_tier::orders::{Order, OrderContent};
 
 const DATAGRAMS: &str = include_str!("../../../../tests/fixtures/released/datagrams.txt");
 
+const EVERY_VALUE: &str = include_str!("../../../../tests/fixtures/released/every-value.txt");
+
 /// The message of every test that fails here.
 const RULE: &str = "RECORD FORMAT 1 IS RELEASED, and this change breaks it: while a tier is rolled over, members of both releases \
     would not understand each other. Leave the layout as it was, and put what is new into a section with a number of its own \
-    (`extra` in crates/tier/src/members/codec.rs): other releases skip it and pass it on. The fixture is never written anew.";
+    (`extra` in crates/tier/src/members/codec.rs): other releases skip it and pass it on.";
 
 const SENT_MS: u64 = 1_800_000_000_000;
 
@@ -143,8 +145,7 @@ fn goodbye() -> MemberUpdate {
     }
 }
 
-/// What today's code writes for each line of the fixture, in the same order. chitchat writes the
-/// missing one.
+/// What today's code writes for each line of [`EVERY_VALUE`], in the same order.
 fn today() -> Vec<(&'static str, DatagramKind, Vec<u8>)> {
     let query = |text: &[u8]| [&7u64.to_le_bytes(), text].concat();
     vec![
@@ -163,7 +164,7 @@ fn keyring() -> Keyring {
     Keyring::new(&[Secret::new(KEY.into())]).unwrap()
 }
 
-/// The messages of `today`, sealed as the first release did.
+/// The messages of `today`, sealed as the last release did.
 fn sealed_today() -> Vec<(String, Vec<u8>)> {
     let mut datagrams = Vec::new();
     for (name, kind, message) in today() {
@@ -189,8 +190,8 @@ fn tier() -> ClusterTag {
     ClusterTag::new("released")
 }
 
-fn released() -> Vec<(String, Vec<u8>)> {
-    let lines = DATAGRAMS.lines().map(|line| {
+fn released(fixture: &str) -> Vec<(String, Vec<u8>)> {
+    let lines = fixture.lines().map(|line| {
         let (name, digits) = line.split_once(' ').unwrap();
         let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
         (name.to_owned(), (0..digits.len()).step_by(2).map(byte).collect())
@@ -199,11 +200,11 @@ fn released() -> Vec<(String, Vec<u8>)> {
 }
 
 /// The messages of the fixture, opened by today's code.
-fn released_messages() -> Vec<(String, DatagramKind, Vec<u8>)> {
+fn released_messages(fixture: &str) -> Vec<(String, DatagramKind, Vec<u8>)> {
     let now = tokio::time::Instant::now().into_std();
     let (mut replay, mut assembler) = (ReplayWindow::default(), Assembler::default());
     let mut messages = Vec::new();
-    for (name, mut datagram) in released() {
+    for (name, mut datagram) in released(fixture) {
         let sent_ms = u64::from_le_bytes(datagram[16..24].try_into().unwrap());
         let opened = datagram::open(&keyring(), &tier(), &mut replay, sent_ms, now, &mut datagram);
         let (header, body) = opened.unwrap_or_else(|reason| panic!("{name}: {reason:?}. {RULE}"));
@@ -215,10 +216,10 @@ fn released_messages() -> Vec<(String, DatagramKind, Vec<u8>)> {
 }
 
 #[test]
-fn today_every_value_of_the_first_release_is_understood() {
+fn today_every_value_of_the_last_release_is_understood() {
     let mut lists = KnownLists::default();
     let mut read = 0;
-    for (name, kind, message) in released_messages() {
+    for (name, kind, message) in released_messages(EVERY_VALUE) {
         let mut update = || decode(&message, &mut lists).map(|decoded| decoded.update);
         let is_understood = match name.as_str() {
             "push" | "push-by-list" => kind == DatagramKind::Push && update() == Ok(push()),
@@ -228,69 +229,48 @@ fn today_every_value_of_the_first_release_is_understood() {
             "ask-orders" => decode_query(&message) == Ok(MemberQuery::Orders),
             "inquiry" => kind == DatagramKind::Inquiry && message.ends_with(b"/api/v1/status"),
             "reply-in-parts" => kind == DatagramKind::Reply && message.len() == 8 + 1200,
-            "gossip" => kind == DatagramKind::Gossip && gossip::reencode(&message) == Some(message),
             _ => false,
         };
-        assert!(is_understood, "{name} of the first release is read otherwise. {RULE}");
+        assert!(is_understood, "{name} of the last release is read otherwise. {RULE}");
         read += 1;
     }
-    assert_eq!(read, 9, "the fixture has a line of each kind");
+    assert_eq!(read, 8, "the fixture has a line of each kind");
 }
 
 #[test]
-fn what_is_sent_today_is_byte_for_byte_what_the_first_release_sent() {
-    for ((name, today), (of, released)) in sealed_today().into_iter().zip(released()) {
+fn what_is_sent_today_is_byte_for_byte_what_the_last_release_sent() {
+    for ((name, today), (of, released)) in sealed_today().into_iter().zip(released(EVERY_VALUE)) {
         assert_eq!(name, of);
-        assert!(today == released, "{name} is sent otherwise than by the first release. {RULE}");
+        assert!(today == released, "{name} is sent otherwise than by the last release. {RULE}");
     }
-}
-
-/// An update as the first release reads it: these fields in this order, and nothing after them.
-type ReleasedUpdate = (
-    String,
-    u64,
-    SocketAddr,
-    String,
-    u8,
-    bool,
-    u64,
-    Option<u64>,
-    Vec<ReleasedPool>,
-    Vec<(u16, String, (u64, String, bool, Option<u64>, String, u32))>,
-    ExtraSections,
-);
-
-type ReleasedPool = (
-    String,
-    u64,
-    u64,
-    f32,
-    u64,
-    Option<(Vec<([u8; 4], u16)>, Vec<([u8; 16], u16)>)>,
-    Vec<u32>,
-    Vec<(u16, u8)>,
-    ExtraSections,
-);
-
-/// Decodes an update as the first release does, without the sections that it does not know and only
-/// passes on.
-fn as_the_first_release_reads(message: &[u8]) -> ReleasedUpdate {
-    let read: Result<ReleasedUpdate, _> = codec::unpack(message);
-    let mut update = read.unwrap_or_else(|error| panic!("{error}. {RULE}"));
-    update.10.retain(|(number, _)| *number == 1);
-    for pool in &mut update.8 {
-        pool.8.retain(|(number, _)| (1..=3).contains(number));
-    }
-    update
 }
 
 #[test]
-fn what_is_new_stands_in_sections_that_the_first_release_skips() {
-    // Every field that is newer than the release belongs here, with a value.
-    let new = |update: MemberUpdate| MemberUpdate { commit: "0123456789ab".into(), ..update };
-    for update in [push(), heartbeat(), goodbye()] {
-        let released = as_the_first_release_reads(&encode(&update, true).unwrap());
-        let today = as_the_first_release_reads(&encode(&new(update), true).unwrap());
-        assert!(today == released, "{today:?}\n{released:?}\n{RULE}");
+fn what_the_binary_of_the_last_release_sent_is_read_and_passed_on_whole() {
+    let mut lists = KnownLists::default();
+    let mut kinds = HashSet::new();
+    let mut updates = Vec::new();
+    for (name, kind, message) in released_messages(DATAGRAMS) {
+        let is_same = match kind {
+            DatagramKind::Push | DatagramKind::Heartbeat | DatagramKind::Response => {
+                let update = decode(&message, &mut lists).expect(RULE).update;
+                let today = [true, false].map(|with_lists| encode(&update, with_lists).unwrap());
+                let again = decode(&today[0], &mut lists).expect(RULE).update;
+                // A section that is only passed on may change its place.
+                let is_same = again == update && today.iter().any(|one| one.len() == message.len());
+                updates.push(update);
+                is_same
+            }
+            DatagramKind::Query => encode_query(decode_query(&message).expect(RULE)) == message,
+            DatagramKind::Gossip => gossip::reencode(&message) == Some(message),
+            DatagramKind::Inquiry | DatagramKind::Reply => str::from_utf8(&message[8..]).is_ok(),
+        };
+        assert!(is_same, "{name} of the last release is read otherwise. {RULE}");
+        kinds.insert(kind);
     }
+    assert_eq!(kinds.len(), 7, "the fixture has a line of each kind");
+    assert!(updates.iter().all(|update| update.id == "lb-1" && update.release == "0.8.0"));
+    assert!(updates.iter().any(|update| update.commit == "a6834a0d"));
+    let mut records = updates.iter().flat_map(|update| &update.pools);
+    assert!(records.any(|(_, record)| record.facts.will_keys.as_bytes().is_some()), "{RULE}");
 }
