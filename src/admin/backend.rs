@@ -1,7 +1,7 @@
 //! The interface between the admin API and the rest of the process. `instance` implements it.
 
 use std::pin::Pin;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tidegate_api::bans::{BanChange, BanError, BanOrder, BanView};
 use tidegate_api::client_query::{ClientQuery, ClientSelector};
 use tidegate_api::clients::ClientsView;
@@ -138,6 +138,10 @@ pub trait WalkingBackend: AdminBackend {
     /// The number of this instance's connections that a ban of these addresses would close, and
     /// where it would not apply.
     fn count_banned(&self, network: Network) -> BanCountReply;
+
+    /// Reads the byte counters of all connections, unless a recent reading will do. Returns how
+    /// long to wait before [`Self::clients`] can sort by current rates.
+    fn prepare_rates(&self) -> Duration;
 
     /// Live connections of this instance. With [`ClientQuery::selector`] also those that ended
     /// recently.

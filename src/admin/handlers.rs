@@ -18,7 +18,6 @@ use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tidegate_api::bans::{self, BanOrder, BansView};
-use tidegate_api::client_query::ClientQuery;
 use tidegate_api::events::{self, EventQuery};
 use tidegate_api::listeners::ListenersView;
 use tidegate_api::member_request::MemberRequest;
@@ -295,10 +294,10 @@ fn log(backend: &dyn AdminBackend, level: &str, request: &Parts, peer: SocketAdd
 async fn clients(api: &AdminApi, selector: Option<&str>, request: &Parts) -> ApiReply {
     let query = request.uri.query().unwrap_or("");
     let (scope, query) = match clients::parse(query) {
-        Ok((scope, query)) => {
-            let selector = selector.map(|segment| scope.selector(segment));
-            (scope, ClientQuery { selector, ..query })
-        }
+        Ok((scope, query)) => match selector {
+            Some(segment) => (scope, scope.search(segment, query)),
+            None => (scope, query),
+        },
         Err(part) => {
             let error = format!("{part:?} is not understood");
             return failure(StatusCode::BAD_REQUEST, &error, &[clients::QUERY]);
@@ -308,13 +307,14 @@ async fn clients(api: &AdminApi, selector: Option<&str>, request: &Parts) -> Api
         let error = "a cursor is of one instance; ask each by itself, without \"tier\"";
         return failure(StatusCode::BAD_REQUEST, error, &[clients::QUERY]);
     }
-    let own = api.clients(&query).await;
     // The response may list ten thousand clients, so the walker encodes it, too.
     if !scope.tier {
+        let own = api.clients(&query).await;
         return api.look(move |_| json(StatusCode::OK, &own)).await;
     }
     let request = MemberRequest::Clients(Box::new(query.clone()));
-    let others = api.backend.query_members(&request).await;
+    // At the same time, so that all members measure rates in the same second.
+    let (own, others) = tokio::join!(api.clients(&query), api.backend.query_members(&request));
     api.look(move |_| {
         let own = serde_json::to_value(own).unwrap_or_default();
         json(StatusCode::OK, &clients::merge(own, &others, &query))

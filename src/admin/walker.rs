@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::{fmt, io};
-use tidegate_api::client_query::ClientQuery;
+use tidegate_api::client_query::{ClientQuery, ClientSort};
 use tidegate_api::clients::ClientsView;
 use tidegate_runtime::priority;
 use tokio::sync::{mpsc, oneshot};
@@ -91,6 +91,10 @@ impl AdminApi {
 
     /// A look at the clients, shared with the equal ones that wait.
     pub(super) async fn clients(&self, query: &ClientQuery) -> ClientsView {
+        if query.sort == ClientSort::Rate {
+            // The wait is here, so that the walker serves others meanwhile.
+            tokio::time::sleep(self.look(WalkingBackend::prepare_rates).await).await;
+        }
         let (reply, result) = oneshot::channel();
         let place = place_in(&self.looks).await;
         if self.join(query, reply) {

@@ -23,7 +23,8 @@ use tidegate_runtime::log;
 /// Runs one instance until it has drained after SIGTERM or SIGINT.
 pub fn run(loaded: &LoadedConfig, path: PathBuf, handlers: SignalHandlers) -> anyhow::Result<()> {
     let sandbox = sandbox::enter(&loaded.config, &path);
-    let _writer = log::start(&loaded.config.log.level, loaded.config.log.format);
+    let settings = &loaded.config.log;
+    let _writer = log::start(&settings.level, settings.format, &loaded.config.instance.name);
     log::log_panics();
     for line in sandbox {
         line();

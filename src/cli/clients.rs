@@ -6,7 +6,7 @@ use super::argument::{ArgumentError, span_of, start_of};
 use super::closing_notes::warn_of_rate;
 use super::output::{
     PrintedEvents, busiest_table, client_reports, clients_table, event_lines, kick_lines,
-    member_notes,
+    member_notes, memory_notes,
 };
 use super::remote::{AdminArgs, WideArgs};
 use super::{old_processes, print_line, try_print_line};
@@ -48,7 +48,7 @@ pub(super) struct ClientsArgs {
     /// Only without traffic for longer than this
     #[arg(long, value_name = "DURATION", value_parser = span_of)]
     idle_over: Option<Duration>,
-    /// Sort in descending order; the rate is the average since the client connected
+    /// Sort in descending order; the rate is that of the last seconds, and takes a second to measure
     #[arg(long)]
     sort: Option<Sort>,
     /// Maximum number of connections to list, 1 to 10000
@@ -78,7 +78,8 @@ enum Sort {
 /// One client, or those of an address.
 #[derive(Debug, Args)]
 pub(super) struct WhyArgs {
-    /// A client id, an address, or a range of addresses
+    /// A client id, a certificate's common name or serial number, an address, or a range of
+    /// addresses
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     client: String,
     /// Treat the argument as a client id, even if it looks like an address
@@ -222,8 +223,9 @@ pub(super) fn why(args: &WhyArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let found = response.view()?;
     if found.clients.is_empty() && found.refused.is_empty() {
         let (client, member_notes) = (&args.client, member_notes(&found.members));
+        let memory_notes = memory_notes(&found.memory);
         let message = format!(
-            "no client {client} is connected, and none was among the last that disconnected; a client that is banned or fails at TLS sends no id, so ask for its IP address; otherwise write the whole client id, with --id if it looks like an address; `tidegate clients --user NAME` finds user names\n{member_notes}"
+            "no client {client} is connected, and none was among the last that disconnected; a client that is banned or fails at TLS sends no id, so ask for its IP address or its certificate's common name; otherwise write the whole client id, with --id if it looks like an address; `tidegate clients --user NAME` finds user names\n{memory_notes}{member_notes}"
         );
         bail!("{}", message.trim_end())
     }

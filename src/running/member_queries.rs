@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_api::client_query::ClientSort;
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::{MemberResponse, PendingResponses};
 use tidegate_api::orders::ReloadOrder;
@@ -13,6 +14,7 @@ use tidegate_gossip::exchange::REPLY_TIMEOUT;
 use tidegate_gossip::{Cluster, InquiryReply, QueryPurpose};
 use tidegate_tier::members::old_processes::is_old_process_of;
 use tidegate_tier::members::view::{Member, MemberState};
+use tidegate_tier::traffic;
 
 /// A member replies to a reload only when it has read its files.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(4);
@@ -78,8 +80,13 @@ pub(crate) fn query_some(
         others.map(|member| (member.addr, member.id.to_string(), is_asked(member))).collect();
     let reachable = others.iter().filter(|(_, _, is_asked)| *is_asked);
     let to = reachable.map(|(addr, ..)| *addr).collect();
-    let timeout =
-        if matches!(request, MemberRequest::Reload(_)) { RELOAD_TIMEOUT } else { REPLY_TIMEOUT };
+    let timeout = match request {
+        MemberRequest::Reload(_) => RELOAD_TIMEOUT,
+        MemberRequest::Clients(query) if query.sort == ClientSort::Rate => {
+            REPLY_TIMEOUT + traffic::SPAN_MIN
+        }
+        _ => REPLY_TIMEOUT,
+    };
     let replies = cluster.inquire(purpose(request), request.encode(), to, timeout);
     Box::pin(async move {
         let mut responses: Vec<_> = others

@@ -7,6 +7,7 @@ mod support;
 
 mod absent;
 mod admin_tls;
+mod asking;
 mod balancer;
 mod bans;
 mod certificates;

@@ -12,10 +12,10 @@ use tidegate_tier::sort::SharedSort as _;
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BusiestView {
-    /// What the name is.
-    #[cfg_attr(test, schemars(extend("enum" = ["client_id", "user", "address"])))]
+    /// What the name is. `unverified_cn` is the common name of a certificate that was refused.
+    #[cfg_attr(test, schemars(extend("enum" = ["client_id", "user", "address", "unverified_cn"])))]
     pub kind: String,
-    /// The client id, user name or address.
+    /// The client id, user name, address or common name.
     pub name: String,
     /// Connections that ended or were refused in the last ten minutes, at least.
     #[cfg_attr(test, schemars(range(min = 1)))]

@@ -79,7 +79,7 @@ pub enum ClientSort {
     Bytes,
     /// Oldest first.
     Age,
-    /// Most bytes per second first, over the whole connection.
+    /// Most bytes per second first, in the last seconds.
     Rate,
     /// Not open connections, but the clients that connected most often lately.
     Connects,
@@ -101,6 +101,9 @@ pub const LIMIT_MAX: usize = 10_000;
 pub struct ClientQuery {
     /// Clients that this selects, including some that have disconnected.
     pub selector: Option<ClientSelector>,
+    /// A client id in `selector` may also be the common name or the serial number of a certificate,
+    /// even of one that was refused. Orders have no such query, so those names close nothing.
+    pub by_certificate: bool,
     /// Clients on this broker.
     pub endpoint: Option<SocketAddr>,
     /// Clients with an address in this range.
@@ -127,6 +130,7 @@ impl Default for ClientQuery {
     fn default() -> Self {
         Self {
             selector: None,
+            by_certificate: false,
             endpoint: None,
             address: None,
             user: None,

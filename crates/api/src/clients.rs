@@ -98,9 +98,26 @@ pub struct ClientsView {
     pub refused: Vec<RefusalView>,
     /// Who connected most often in the last ten minutes, for `sort=connects`.
     pub busiest: Vec<BusiestView>,
+    /// How far back each instance remembers ended connections, for queries about one client.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub memory: Vec<MemoryView>,
     /// With `?tier`: the other members that were queried.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<AnsweredView>,
+}
+
+/// How far back an instance remembers ended connections.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct MemoryView {
+    /// The instance.
+    pub instance: String,
+    /// Unix milliseconds; none if the instance does not report it.
+    pub since_ms: Option<u64>,
+    /// A later time that applies to the clients and addresses with most ended connections, if they
+    /// have lost some.
+    pub frequent_since_ms: Option<u64>,
 }
 
 /// Maximum number of refused sources in a response.
@@ -125,6 +142,9 @@ pub struct RefusalView {
     pub first_ago_s: u64,
     /// Seconds since the last refusal.
     pub last_ago_s: u64,
+    /// The time of the last refusal, in Unix milliseconds.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub last_at_ms: Option<u64>,
     /// The ban that applies to it now.
     pub ban: Option<String>,
 }
@@ -162,6 +182,15 @@ pub struct ClientView {
     pub user: Option<String>,
     /// The common name of its certificate.
     pub common_name: Option<String>,
+    /// The serial number of its certificate, in hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    /// The common name of a certificate that was refused. Anybody can claim any name that way.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unverified_common_name: Option<String>,
+    /// The serial number of a certificate that was refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unverified_serial: Option<String>,
     /// The server name (SNI) that it requested.
     pub server_name: Option<String>,
     /// "3.1", "3.1.1", "5.0"; none before its CONNECT, and for `tcp`.
@@ -192,14 +221,20 @@ pub struct ClientView {
     pub connack: Option<u8>,
     /// Milliseconds from the client's CONNECT to the broker's CONNACK.
     pub join_ms: u32,
+    /// The time of the accept, in Unix milliseconds.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub began_at_ms: Option<u64>,
     /// Seconds since accept, or until it ended.
     pub age_s: u64,
     /// Application bytes received from the client.
     pub from_client_bytes: u64,
     /// Application bytes sent to the client.
     pub to_client_bytes: u64,
-    /// Bytes in both directions, per second of its lifetime.
+    /// Bytes per second in both directions: in the last `rate_span_ms`, or else over its lifetime.
     pub bytes_per_s: u64,
+    /// With `sort=rate`: the milliseconds until now over which `bytes_per_s` was measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate_span_ms: Option<u64>,
     /// Seconds since the last data from the client or the broker.
     pub quiet_s: u64,
     /// Data waits for the client, and it has read none for 10 s or more. Only in the response for
@@ -225,14 +260,23 @@ impl ClientView {
     /// them; the rest is bounded.
     pub fn response_bytes(&self) -> usize {
         const REST: usize = 800;
+        const END: usize = 50;
         let escaped_len = |byte: u8| match byte {
             b'"' | b'\\' => 2,
             0..=0x1f => 6,
             _ => 1,
         };
-        let client_texts = [&self.user, &self.common_name, &self.server_name];
+        let client_texts = [
+            &self.user,
+            &self.common_name,
+            &self.serial,
+            &self.unverified_common_name,
+            &self.unverified_serial,
+            &self.server_name,
+        ];
         let client_texts = client_texts.into_iter().flatten().chain([&self.client_id]);
-        REST + client_texts.flat_map(|text| text.bytes()).map(escaped_len).sum::<usize>()
+        let rest = if self.ended.is_some() { REST + END } else { REST };
+        rest + client_texts.flat_map(|text| text.bytes()).map(escaped_len).sum::<usize>()
     }
 }
 
@@ -250,6 +294,9 @@ pub struct EndView {
     pub error: Option<String>,
     /// Seconds since then.
     pub ago_s: u64,
+    /// The time of the end, in Unix milliseconds.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub at_ms: Option<u64>,
 }
 
 /// Appends the clients of other members in the requested order, and lists which members replied.
@@ -262,10 +309,15 @@ pub fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> 
         // querying that member directly would return no more.
         let (reply, status) = other
             .read_listed(|reply: &ClientsReply| reply.is_cut && reply.clients.len() < query.limit);
+        let ClientsReply { clients, refused, mut memory, cursor, is_cut, .. } =
+            reply.unwrap_or_default();
+        if status.answered && query.selector.is_some() && memory.is_empty() {
+            let instance = other.member.clone();
+            memory.push(json!(MemoryView { instance, ..MemoryView::default() }));
+        }
         members.push(status);
-        let ClientsReply { clients, refused, cursor, is_cut, .. } = reply.unwrap_or_default();
         has_more |= cursor.is_some() || is_cut;
-        for (key, list) in [("clients", clients), ("refused", refused)] {
+        for (key, list) in [("clients", clients), ("refused", refused), ("memory", memory)] {
             if let Some(all) = own[key].as_array_mut() {
                 all.extend(list);
             }
@@ -278,7 +330,10 @@ pub fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> 
         let number = |client: &Value, key: &str| client[key].as_u64().unwrap_or(0);
         match query.sort {
             ClientSort::None | ClientSort::Connects => {
-                all.order_by_key(|client| client["ended"]["ago_s"].as_u64());
+                all.order_by_key(|client| {
+                    let ended = &client["ended"];
+                    (ended["ago_s"].as_u64(), Reverse(ended["at_ms"].as_u64()))
+                });
             }
             ClientSort::Bytes => all.order_by_key(|client| {
                 Reverse(number(client, "from_client_bytes") + number(client, "to_client_bytes"))
@@ -348,7 +403,9 @@ mod tests {
                 reason: "connect_refused".into(),
                 error: None,
                 ago_s: 1,
+                at_ms: Some(1 << 41),
             }),
+            began_at_ms: Some(1 << 41),
             ..ClientView::default()
         };
         let json_len = |client: &ClientView| serde_json::to_string_pretty(client).unwrap().len();
@@ -401,6 +458,21 @@ mod tests {
             assert_eq!(all["clients"][0]["age_s"], first_age_s, "{text}");
             assert_eq!(all["is_cut"], is_cut, "{text}");
         }
+    }
+
+    #[test]
+    fn a_member_that_does_not_report_its_memory_is_listed_without_a_time() {
+        let reply = |member: &str, response| MemberResponse { member: member.into(), response };
+        let others = [
+            reply("lb-2", Some(json!({ "memory": [{ "instance": "lb-2", "since_ms": 7 }] }))),
+            reply("lb-3", Some(json!({ "clients": [] }))),
+            reply("lb-4", None),
+        ];
+        let query = QueryScope::default().search("meter-7", ClientQuery::default());
+        let all = ClientsView::deserialize(merge(json!(ClientsView::default()), &others, &query));
+        let memory = all.unwrap().memory;
+        let found: Vec<_> = memory.iter().map(|one| (&*one.instance, one.since_ms)).collect();
+        assert_eq!(found, [("lb-2", Some(7)), ("lb-3", None)]);
     }
 
     #[test]

@@ -56,6 +56,7 @@ pub struct ClientsReply {
     pub clients: Vec<Value>,
     pub(crate) refused: Vec<Value>,
     pub(crate) busiest: Vec<Value>,
+    pub(crate) memory: Vec<Value>,
     pub(crate) cursor: Option<String>,
     pub(crate) is_cut: bool,
 }

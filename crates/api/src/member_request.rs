@@ -81,8 +81,7 @@ impl MemberRequest {
             Route::Clients => Self::Clients(Box::new(clients::parse(query).ok()?.1)),
             Route::Client(segment) => {
                 let (scope, query) = clients::parse(query).ok()?;
-                let selector = Some(scope.selector(&segment));
-                Self::Clients(Box::new(ClientQuery { selector, ..query }))
+                Self::Clients(Box::new(scope.search(&segment, query)))
             }
             Route::Bans => Self::CountBanned(super::bans::parse(query).ok()?.network),
             Route::Events => Self::Events(parse_events(query)?.1),
@@ -121,7 +120,9 @@ impl MemberRequest {
                 .value("span", Some(format_duration(*span)))
                 .value("points", Some(points)),
             Self::CountBanned(network) => RequestTarget::new("bans").value("cidr", Some(network)),
-            Self::Kick { selector, rate } => client_target(selector, "/kick").value("rate", *rate),
+            Self::Kick { selector, rate } => {
+                client_target(selector, "/kick", true).value("rate", *rate)
+            }
             Self::Empty { endpoint, pool, rate } => {
                 RequestTarget::new(&format!("endpoints/{endpoint}/empty"))
                     .value("pool", pool.as_ref())
@@ -146,14 +147,16 @@ impl MemberRequest {
     }
 }
 
-fn client_target(selector: &ClientSelector, action: &str) -> RequestTarget {
+/// `is_exact`: a client id stands for nothing else.
+fn client_target(selector: &ClientSelector, action: &str, is_exact: bool) -> RequestTarget {
     RequestTarget::new(&format!("clients/{}{action}", encoded(&selector.to_string())))
-        .flag("id", matches!(selector, ClientSelector::Id(_)))
+        .flag("id", is_exact && matches!(selector, ClientSelector::Id(_)))
 }
 
 fn clients_target(query: &ClientQuery) -> RequestTarget {
     let ClientQuery {
         selector,
+        by_certificate,
         endpoint,
         address,
         user,
@@ -168,7 +171,10 @@ fn clients_target(query: &ClientQuery) -> RequestTarget {
     let sort = SORTS.iter().find(|(_, known)| known == sort).map(|(name, _)| name);
     selector
         .as_ref()
-        .map_or_else(|| RequestTarget::new("clients"), |selector| client_target(selector, ""))
+        .map_or_else(
+            || RequestTarget::new("clients"),
+            |selector| client_target(selector, "", !by_certificate),
+        )
         .value("endpoint", *endpoint)
         .value("address", *address)
         .value("user", user.as_ref())
@@ -224,6 +230,8 @@ mod tests {
              &listener=mqtt&pool=emqx&idle_over=1h30m&sort=rate&limit=7&cursor=1.77",
             "/api/v1/clients/10.0.0.1?limit=100",
             "/api/v1/clients/10.0.0.1?id&limit=100",
+            "/api/v1/clients/meter-7?limit=100",
+            "/api/v1/clients/meter-7?id&limit=100",
             "/api/v1/clients/10.1.0.0%2F16/kick",
             "/api/v1/clients/%5B%3A%3A1%5D%3A1883/kick?rate=5",
             "/api/v1/events?limit=100",

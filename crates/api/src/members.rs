@@ -1,6 +1,6 @@
 //! Requests to the other members of the tier, and their responses.
 
-use super::client_query::ClientSelector;
+use super::client_query::{ClientQuery, ClientSelector};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -19,6 +19,11 @@ impl QueryScope {
     /// Interprets the segment of the path that names a client.
     pub fn selector(self, segment: &str) -> ClientSelector {
         if self.is_id { ClientSelector::id(segment) } else { ClientSelector::of(segment) }
+    }
+
+    /// Narrows a query to the client that the segment of the path names.
+    pub fn search(self, segment: &str, query: ClientQuery) -> ClientQuery {
+        ClientQuery { selector: Some(self.selector(segment)), by_certificate: !self.is_id, ..query }
     }
 }
 

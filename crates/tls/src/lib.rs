@@ -32,6 +32,7 @@ mod identity;
 mod p521;
 mod policy;
 mod profile;
+mod refused;
 #[cfg(test)]
 mod resumption_tests;
 #[cfg(test)]
@@ -58,6 +59,7 @@ pub use files::report::{TlsFinding, TlsReport};
 pub use fuzzing::client_verifier;
 pub use identity::{NameCa, ServedName};
 pub use policy::{GROUPS, ciphers};
+pub use refused::with_refused_certificate;
 pub use settings::{
     CipherOrder, ClientAuth, ClientSettings, CrlExpired, CrlMissing, MinVersion, OnRevoked,
     PairSettings, ServerSettings, TicketKeys,

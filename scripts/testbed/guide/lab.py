@@ -59,6 +59,7 @@ class Lab:
             "Upgrade tidegate": self._stop_added_instance,
             "Read the problems": self._crash_broker,
             "One device cannot connect": self._fail_devices,
+            "A device was offline": self._log_as_json_and_kick,
             "An instance is lost": self._crash_instance,
             "An instance does not start": self._write_typo,
         }
@@ -195,6 +196,10 @@ class Lab:
             with contextlib.suppress(OSError):
                 await Connection.open(await target.open(), Connect(f"meter-{number}", password="wrong"))
                 raise SetupError(f"meter-{number} was accepted")
+
+    async def _log_as_json_and_kick(self, section: Section) -> None:
+        self._edit_all(r"^\[log\]\n.*\n", section.blocks["toml"])
+        await self._shell.output_of("tidegate reload --all && tidegate kick meter-9")
 
     async def _crash_instance(self, _: Section) -> None:
         await self._shell.run("{ kill -KILL %?lb-3; wait %?lb-3; } 2> /dev/null")

@@ -1,8 +1,10 @@
 //! Queries and closes live connections for operators. Reads the workers' registries, so it costs
 //! nothing between queries.
 
+use super::past::{self, unix_ms_before};
 use crate::closing::Closer;
 use crate::running::pool_set::PoolSet;
+use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,13 +21,14 @@ use tidegate_relay::relay::busiest::ConnectStats;
 use tidegate_relay::relay::refusals::RefusalSummary;
 use tidegate_relay::relay::{ConnectionView, FailedAttempt};
 use tidegate_runtime::client_class::ClientClass;
+use tidegate_runtime::clock::now;
 use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::problems::facts::NAMES_MAX;
 use tidegate_tier::problems::shortened;
 use tidegate_tier::sort::SharedSort as _;
+use tidegate_tier::traffic::{ByteCount, TrafficReading, TrafficReadings};
 use tidegate_wire::network::Network;
-use tokio::time::Instant;
 
 /// The live connections of this instance.
 pub(crate) struct LiveClients {
@@ -33,6 +36,8 @@ pub(crate) struct LiveClients {
     pub(crate) worker_slots: Arc<[WorkerSlot]>,
     pub(crate) pools: PoolSet,
     pub(crate) closer: Arc<Closer>,
+    /// Only the walker's thread locks them.
+    pub(crate) readings: Mutex<TrafficReadings>,
 }
 
 impl LiveClients {
@@ -47,16 +52,18 @@ impl LiveClients {
         };
         if query.selector.is_some() {
             let aliases = self.aliases();
-            for WorkerSlot { registry, clock } in &*self.worker_slots {
-                registry.scan_ended(clock, |connection| {
-                    if matches_query(query, connection, &aliases) {
-                        let client = self.view(connection);
-                        bytes_left = bytes_left.saturating_sub(client.response_bytes());
-                        view.clients.push(client);
-                    }
-                    view.clients.len() < query.limit && bytes_left > 0
-                });
-            }
+            let (ended, is_cut) = past::ended_clients(
+                &self.worker_slots,
+                query.limit.saturating_sub(view.clients.len()),
+                |connection| matches_query(query, connection, &aliases),
+                |connection| self.view(connection),
+            );
+            view.clients.extend(ended.into_iter().take_while(|client| {
+                bytes_left = bytes_left.saturating_sub(client.response_bytes());
+                bytes_left > 0
+            }));
+            view.is_cut |= is_cut;
+            view.memory = vec![past::memory(&self.instance, &self.worker_slots)];
             let stalled = self.stalled_addresses();
             for client in &mut view.clients {
                 client.stalled = client.ended.is_none()
@@ -74,6 +81,26 @@ impl LiveClients {
         };
         view.is_cut |= bytes_left == 0;
         view
+    }
+
+    /// See [`crate::admin::WalkingBackend::prepare_rates`].
+    pub(crate) fn prepare_rates(&self) -> Duration {
+        let began = now();
+        let wait = self.readings.lock().prepare(began, || {
+            let mut reading = TrafficReading::new(self.worker_slots.len(), began);
+            for (worker, WorkerSlot { registry, clock }) in self.worker_slots.iter().enumerate() {
+                registry.scan(clock, 0, |connection| {
+                    reading.record(worker, connection.key(), byte_count(connection));
+                    true
+                });
+            }
+            reading
+        });
+        wait.saturating_sub(now().saturating_duration_since(began))
+    }
+
+    pub(crate) fn forget_unused_readings(&self) {
+        self.readings.lock().forget_unused(now());
     }
 
     /// The clients that connected most often lately.
@@ -135,6 +162,7 @@ impl LiveClients {
             count: refusal.count,
             first_ago_s: refusal.first.as_secs(),
             last_ago_s: refusal.last.as_secs(),
+            last_at_ms: Some(unix_ms_before(refusal.last)),
             ban: None,
         };
         refused.into_iter().map(view).collect()
@@ -143,11 +171,10 @@ impl LiveClients {
     /// Do not call this while visiting a connection, because its worker may be waiting for that
     /// lock.
     fn other_client(&self, client: &ClientView) -> Option<String> {
-        let now = Instant::now().into_std();
         let pools = self.pools.load();
         let pool = &pools.get(&client.pool)?.pool;
         let OtherClient { client, member } =
-            pool.conflicts().other_client(&client.client_id, now)?;
+            pool.conflicts().other_client(&client.client_id, now())?;
         let member = member.as_deref().unwrap_or(&self.instance);
         Some(format!("{client} on {member}"))
     }
@@ -182,16 +209,28 @@ impl LiveClients {
         let (mut kept, aliases) = (BTreeMap::new(), self.aliases());
         let mut number = 0_usize;
         let mut is_cut = false;
-        for WorkerSlot { registry, clock } in &*self.worker_slots {
+        let readings = self.readings.lock();
+        let baseline = readings.baseline().filter(|_| sort == ClientSort::Rate);
+        let began = now();
+        let span_ms = baseline.and_then(|reading| reading.age(began).as_millis().try_into().ok());
+        for (worker, WorkerSlot { registry, clock }) in self.worker_slots.iter().enumerate() {
             registry.scan(clock, 0, |connection| {
-                let rank = rank(sort, connection);
+                let rate = baseline.and_then(|reading| {
+                    reading.rate(worker, connection.key(), byte_count(connection), began)
+                });
+                let rank = rate.unwrap_or_else(|| rank(sort, connection));
                 let is_full = kept.len() >= query.limit;
                 let is_least = kept.first_key_value().is_some_and(|((least, _), _)| rank <= *least);
                 // One match beyond the limit shows that the list is cut. After it, only higher
                 // ranks matter.
                 if !(is_cut && is_least) && matches_query(query, connection, &aliases) {
                     number += 1;
-                    kept.insert((rank, Reverse(number)), self.view(connection));
+                    let mut client = self.view(connection);
+                    if let Some(rate) = rate {
+                        client.bytes_per_s = rate;
+                        client.rate_span_ms = span_ms;
+                    }
+                    kept.insert((rank, Reverse(number)), client);
                     if is_full {
                         kept.pop_first();
                         is_cut = true;
@@ -243,6 +282,8 @@ impl LiveClients {
     fn view(&self, connection: &ConnectionView<'_>) -> ClientView {
         let (from_client_bytes, to_client_bytes) = connection.bytes();
         let age = connection.age();
+        let certificate = connection.certificate();
+        let ago = |at| now().saturating_duration_since(at);
         let text = |text: Option<&str>| text.map(str::to_owned);
         let tried = |tried: &FailedAttempt| format!("{}:{}", tried.endpoint, tried.failure.label());
         ClientView {
@@ -250,7 +291,10 @@ impl LiveClients {
             client_id: connection.client_id().unwrap_or_default().to_owned(),
             address: connection.client().into(),
             user: text(connection.facts().username),
-            common_name: text(connection.facts().cn),
+            common_name: text(certificate.common_name),
+            serial: text(certificate.serial),
+            unverified_common_name: text(certificate.unverified_common_name),
+            unverified_serial: text(certificate.unverified_serial),
             server_name: text(connection.facts().sni),
             protocol: connection.level().and_then(protocol).map(Into::into),
             session: connection.class().map(ClientClass::session).map(Into::into),
@@ -270,10 +314,12 @@ impl LiveClients {
             tried: connection.tried().iter().map(tried).collect(),
             connack: connection.connack(),
             join_ms: connection.join_ms(),
+            began_at_ms: Some(unix_ms_before(ago(connection.accepted()))),
             age_s: age.as_secs(),
             from_client_bytes,
             to_client_bytes,
             bytes_per_s: per_second(from_client_bytes + to_client_bytes, age),
+            rate_span_ms: None,
             quiet_s: connection.idle_time().as_secs(),
             stalled: false,
             keep_alive_s: connection.keep_alive_s(),
@@ -285,7 +331,8 @@ impl LiveClients {
                     .map(|span| span.as_secs()),
                 reason: ending.reason.label().into(),
                 error: text(ending.cause.as_deref()),
-                ago_s: Instant::now().into_std().saturating_duration_since(ending.at).as_secs(),
+                ago_s: ago(ending.at).as_secs(),
+                at_ms: Some(unix_ms_before(ago(ending.at))),
             }),
         }
     }
@@ -317,7 +364,11 @@ fn matches_query(
     aliases: &[Arc<Aliases>],
 ) -> bool {
     let ClientQuery { selector, address, user, common_name, listener, pool, idle_over, .. } = query;
-    selector.as_ref().is_none_or(|selector| selects(selector, connection, aliases))
+    selector.as_ref().is_none_or(|selector| {
+        selects(selector, connection, aliases)
+            || query.by_certificate
+                && matches!(selector, ClientSelector::Id(name) if connection.certificate().is_named(name))
+    })
         && query.endpoint.is_none_or(|wanted| is_on(wanted, connection, aliases))
         && address.is_none_or(|network| network.contains(connection.client().ip()))
         && user.as_deref().is_none_or(|user| connection.facts().username == Some(user))
@@ -327,6 +378,12 @@ fn matches_query(
         && idle_over.is_none_or(|span| connection.idle_time() > span)
 }
 
+fn byte_count(connection: &ConnectionView<'_>) -> ByteCount {
+    let (from_client, to_client) = connection.bytes();
+    ByteCount { accepted: connection.accepted(), bytes: from_client + to_client }
+}
+
+/// The rate is the average, for a connection whose current one is unknown.
 fn rank(sort: ClientSort, connection: &ConnectionView<'_>) -> u64 {
     let (from_client, to_client) = connection.bytes();
     match sort {

@@ -4,6 +4,7 @@ pub(crate) mod clients;
 mod ended;
 mod facts;
 mod name;
+mod past;
 mod ports;
 pub(crate) mod views;
 
@@ -435,6 +436,8 @@ impl WalkingBackend for InstanceBackend {
     }
 
     fn fresh_facts(&self) -> MemberFacts {
+        // This runs every few seconds, also when no operator asks.
+        self.clients.forget_unused_readings();
         self.collect_facts()
     }
 
@@ -447,6 +450,10 @@ impl WalkingBackend for InstanceBackend {
             connections: self.closer.count_banned(network),
             exempt_on: self.listeners.exempting(network),
         }
+    }
+
+    fn prepare_rates(&self) -> Duration {
+        self.clients.prepare_rates()
     }
 
     fn clients(&self, query: &ClientQuery) -> ClientsView {

@@ -1,6 +1,6 @@
 // 5. Which clients cause the most load?
 
-const BUSIEST = 8, KINDS = { client_id: "client id", user: "user name", address: "address" };
+const BUSIEST = 8, KINDS = { client_id: "client id", user: "user name", address: "address", unverified_cn: "unverified certificate" };
 const ranking = (name, about, entries, empty) =>
   make("div", "ranking", make("h3", "", name, " ", soft(about)), entries.length ? make("ol", "", entries) : make("p", "soft", empty));
 const entry = (kind, name, value, part, ...about) => {
@@ -10,7 +10,7 @@ const entry = (kind, name, value, part, ...about) => {
     "li",
     "",
     bar,
-    make("div", "who", name ? button(foreign(name, 60), "why", { name, kind }, "plain") : "no client id", make("b", "", value)),
+    make("div", "who", button(foreign(name, 60), "why", { name, kind }, "plain"), make("b", "", value)),
     make("div", "soft", (KINDS[kind] || kind) + " · ", ...about),
   );
   line.dataset.key = kind + name;
@@ -26,7 +26,7 @@ const showBusiest = () => {
     const sorted = often.filter(busy => valueOf(busy)).sort((a, b) => valueOf(b) - valueOf(a)).slice(0, BUSIEST);
     return sorted.map(busy => entry(busy.kind, busy.name, words(busy), valueOf(busy) / valueOf(sorted[0]), cause(busy)));
   };
-  const sum = client => client.from_client_bytes + client.to_client_bytes, largest = Math.max(1, ...(clients || []).map(sum));
+  const fastest = (clients || []).filter(client => client.bytes_per_s).slice(0, BUSIEST);
   fill(
     "rankings",
     often && ranking(
@@ -43,17 +43,17 @@ const showBusiest = () => {
     ),
     clients && ranking(
       "Move most bytes",
-      "connected clients",
-      clients.slice(0, BUSIEST).map(client =>
+      "in the last seconds",
+      fastest.map(client =>
         entry(
-          "client_id",
-          client.client_id,
-          bytes(sum(client)),
-          sum(client) / largest,
-          bytes(client.bytes_per_s) + " / s, on " + client.instance,
+          client.client_id ? "client_id" : "address",
+          client.client_id || client.address,
+          bytes(client.bytes_per_s) + " / s" + (client.rate_span_ms ? "" : " on average"),
+          client.bytes_per_s / Math.max(...fastest.map(client => client.bytes_per_s)),
+          bytes(client.from_client_bytes + client.to_client_bytes) + " in all, on " + client.instance,
         )
       ),
-      "No client is connected.",
+      "No client is sending or receiving.",
     ),
   );
 };

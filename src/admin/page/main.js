@@ -194,7 +194,7 @@ const whole = repeat(TIER_MS, async isCurrent => {
     ),
     part("events?tier&limit=1000&since=" + since, remember, showTimeline),
     part("clients?tier&sort=connects&limit=100", answer => busiest.busiest = answer && answer.busiest, showBusiest),
-    part("clients?tier&sort=bytes&limit=" + BUSIEST, answer => busiest.clients = answer?.clients, showBusiest),
+    part("clients?tier&sort=rate&limit=" + BUSIEST, answer => busiest.clients = answer?.clients, showBusiest),
   ]);
   if (isFirst) follow();
 });

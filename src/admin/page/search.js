@@ -1,9 +1,10 @@
-// What `tidegate why` shows, for a client id, an address or a user name.
+// What `tidegate why` shows, for a client id, a certificate, an address or a user name.
 
 const ENDED_SHOWN = 2;
 const bare = address => address.replace(/:\d+$/, "").replace(/^\[(.*)\]$/, "$1");
 const banButton = address => button("Ban " + address, "ban", { address });
 const article = (tone, words, head, ...parts) => make("article", "story", make("h3", "", verdict(tone, words), " ", ...head), ...parts);
+const when = (ms, seconds) => (ms ? time(ms) + ", " : "") + span(seconds) + " ago";
 const story = client => {
   const { ended, connack } = client;
   const named = (what, name) => name ? [", " + what + " ", foreign(name)] : [];
@@ -12,13 +13,14 @@ const story = client => {
       "ended",
       ended &&
       [
-        span(ended.ago_s) + " ago: " + reasonWords(ended.reason) + " (",
+        when(ended.at_ms, ended.ago_s) + ": " + reasonWords(ended.reason) + " (",
         code(ended.reason),
         ")",
         connack && ", CONNACK 0x" + connack.toString(16).padStart(2, "0") + " " + codeWords(connack),
         ended.error && [": ", foreign(ended.error)],
       ].flat(),
     ],
+    ["began", client.began_at_ms && time(client.began_at_ms)],
     ["client", [
       "MQTT " + (client.protocol || "unknown"),
       client.tls && ", " + client.tls,
@@ -26,6 +28,9 @@ const story = client => {
       client.will && client.will !== "none" && ", " + client.will + " will",
       ...named("user", client.user),
       ...named("certificate", client.common_name),
+      ...named("serial", client.serial),
+      ...named("unverified certificate", client.unverified_common_name),
+      ...named("unverified serial", client.unverified_serial),
       ...named("asked for", client.server_name),
     ]],
     ["tried", client.tried.length && foreign(client.tried.join(", "))],
@@ -42,7 +47,8 @@ const story = client => {
     ],
     [
       "bytes",
-      bytes(client.from_client_bytes) + " from it, " + bytes(client.to_client_bytes) + " to it, " + bytes(client.bytes_per_s) + " a second",
+      bytes(client.from_client_bytes) + " from it, " + bytes(client.to_client_bytes) + " to it, " + bytes(client.bytes_per_s) +
+      " a second on average",
     ],
   ];
   return article(
@@ -75,7 +81,7 @@ const refusalStory = refusal =>
       soft(
         (refusal.count > 1 ? " " + count(refusal.count) + " times within " + span(refusal.first_ago_s) : " once") + " by listener " +
           refusal.listener + " on " + refusal.instance +
-          ", last " + span(refusal.last_ago_s) + " ago",
+          ", last " + when(refusal.last_at_ms, refusal.last_ago_s),
       ),
     ],
     make(
@@ -90,18 +96,32 @@ const refusalStory = refusal =>
       make("div", "actions", refusal.ban ? button("Unban " + refusal.ban, "unban", { address: refusal.ban }) : banButton(refusal.address)),
   );
 
+// Since when all instances remember ended connections.
+const memoryNote = memory => {
+  const since = Math.max(0, ...memory.map(reach => reach.since_ms)), frequent = Math.max(0, ...memory.map(reach => reach.frequent_since_ms));
+  const unknown = memory.filter(reach => !reach.since_ms).map(reach => reach.instance);
+  return since && make(
+    "p",
+    "soft",
+    "Ended connections are remembered since " + time(since),
+    frequent > since && ", frequent ones of a client or address since " + time(frequent),
+    ". The access log has earlier ones.",
+    unknown.length && " That time is unknown for " + listed(unknown) + ".",
+  );
+};
 const showFound = (name, answers) => {
   const clients = answers.flatMap(answer => answer.clients),
     refused = answers.flatMap(answer => answer.refused || []),
     live = clients.filter(client => !client.ended).length;
-  // Limit the ended connections per client, because one that is closed every second would fill the screen.
-  const ends = new Map(), others = new Map(), rivals = new Map(), stories = [];
+  // Limit the ended connections per client and reason, because one that is closed every second would fill the screen.
+  const ends = new Map(), rivals = new Map(), stories = [];
   for (const client of clients) {
-    const { client_id: id, ended, rival } = client, end = ended && ended.reason + " " + id;
+    const { client_id: id, ended, rival, unverified_common_name: claimed } = client;
     if (rival) rivals.set(id, rival);
-    if (ended) ends.set(id, (ends.get(id) || 0) + 1);
-    if (ended && ends.get(id) > ENDED_SHOWN) others.set(end, (others.get(end) || 0) + 1);
-    else stories.push(story(client));
+    const who = id || (claimed ? "unverified certificate " + claimed : client.common_name || "a client without an id");
+    const end = ended && ended.reason + " " + who, number = (ends.get(end)?.number || 0) + 1;
+    if (ended) ends.set(end, { who, number, ended });
+    if (number <= ENDED_SHOWN) stories.push(story(client));
   }
   const silent = new Set(answers.flatMap(answer => silentOnes(answer.members || [])));
   at("found").replaceChildren(
@@ -129,18 +149,24 @@ const showFound = (name, answers) => {
       ),
       refused.map(refusalStory),
       stories,
-      [...others].map(([end, number]) =>
-        make("p", "soft", foreign(end.replace(/^\w+ /, "")), ": " + count(number) + " more before that: " + reasonWords(end.split(" ")[0]))
+      [...ends.values()].filter(({ number }) => number > ENDED_SHOWN).map(({ who, number, ended }) =>
+        make(
+          "p",
+          "soft",
+          foreign(who),
+          ": " + count(number - ENDED_SHOWN) + " more before that: " + reasonWords(ended.reason) + ", since " + when(ended.at_ms, ended.ago_s),
+        )
       ),
       !clients.length && !refused.length &&
         make("p", "", "No matching client is connected, or among the last that left or were refused."),
       answers.some(answer => answer.is_cut || answer.cursor) &&
-        make("p", "soft", prose("There are more: `tidegate clients` shows them.")),
+        make("p", "soft", prose("There are more: `tidegate clients` shows those that are connected, and the access log the others.")),
+      memoryNote(answers.flatMap(answer => answer.memory || [])),
       silent.size && make("p", "warn", listed([...silent]) + " did not answer."),
     ),
   );
 };
-// `kind` is known for names that the page itself shows; what an operator types may be any of the three.
+// `kind` is known for names that the page itself shows; what an operator types may be any of them.
 const search = async (text, kind) => {
   // tidegate stores no more of a client id than this.
   const name = [...text].slice(0, 256).join("");
@@ -150,10 +176,10 @@ const search = async (text, kind) => {
   at("found").textContent = "Asking all instances …";
   try {
     const [first, second] = await Promise.all(
-      ({ client_id: [either + "&id"], address: [either], user: [user] }[kind] || [either, user]).map(one => get(one)),
+      ({ client_id: [either + "&id"], address: [either], unverified_cn: [either], user: [user] }[kind] || [either, user]).map(one => get(one)),
     );
-    // Avoid duplicates of clients whose user name equals their client id.
-    if (second) second.clients = second.clients.filter(client => client.client_id !== name);
+    // Avoid duplicates of clients whose user name equals their client id or common name.
+    if (second) second.clients = second.clients.filter(client => client.client_id !== name && client.common_name !== name);
     showFound(name, second ? [first, second] : [first]);
   } catch (error) {
     at("found").textContent = error.message;

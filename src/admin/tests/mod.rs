@@ -401,6 +401,10 @@ impl WalkingBackend for FakeBackend {
         BanCountReply { connections: 2, exempt_on: Vec::new() }
     }
 
+    fn prepare_rates(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn clients(&self, query: &ClientQuery) -> ClientsView {
         self.walk("clients");
         let cursor = query.selector.as_ref().map(|selector| format!("{selector:?}"));
@@ -534,45 +538,6 @@ fn is_closed(stream: &mut TcpStream) -> bool {
         Ok(bytes) => bytes == 0,
         // The read timeout is no close.
         Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
-    }
-}
-
-pub(crate) fn client() -> ClientView {
-    ClientView {
-        instance: "lb-1".into(),
-        client_id: "meter-7".into(),
-        address: SocketAddr::from(([10, 0, 0, 5], 40_000)).into(),
-        user: None,
-        common_name: None,
-        server_name: None,
-        protocol: Some("5.0".into()),
-        session: Some("clean".into()),
-        will: Some("none".into()),
-        tls: None,
-        listener: "mqtt".into(),
-        pool: "emqx".into(),
-        rule: None,
-        instead_of: None,
-        endpoint: None,
-        why: None,
-        tried: Vec::new(),
-        connack: Some(135),
-        join_ms: 2,
-        age_s: 0,
-        from_client_bytes: 1,
-        to_client_bytes: 1,
-        bytes_per_s: 1,
-        quiet_s: 0,
-        stalled: false,
-        keep_alive_s: 60,
-        rival: None,
-        split: None,
-        ended: Some(EndView {
-            will_in_s: None,
-            reason: "connect_refused".into(),
-            error: None,
-            ago_s: 1,
-        }),
     }
 }
 

@@ -20,6 +20,18 @@ fn fields() -> Vec<(&'static str, &'static str)> {
     script.match_indices('.').map(around).filter(is_field).collect()
 }
 
+/// A client with all fields that a response may leave out.
+fn client() -> ClientView {
+    ClientView {
+        serial: Some("01".into()),
+        unverified_common_name: Some("meter".into()),
+        unverified_serial: Some("02".into()),
+        rate_span_ms: Some(1000),
+        ended: Some(EndView::default()),
+        ..ClientView::default()
+    }
+}
+
 /// The objects that the page reads, by their names in the script.
 fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
     let get = |path: &str, pointer: &str| {
@@ -34,6 +46,7 @@ fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
         count: 1,
         first_ago_s: 1,
         last_ago_s: 1,
+        last_at_ms: None,
         ban: None,
     };
     let busy = BusiestView {
@@ -79,6 +92,7 @@ fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
         ("client", client),
         ("refusal", json!(refusal)),
         ("busy", json!(busy)),
+        ("reach", json!(MemoryView::default())),
         ("host", host),
         ("broker", broker),
         ("history", history),

@@ -4,7 +4,7 @@ use super::cell::{by_address, bytes, listed, optional, plain, span, warning_line
 use super::columns::{Columns, Width};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use tidegate_api::clients::{ClientView, ClientsView, EndView, RefusalView};
+use tidegate_api::clients::{ClientView, ClientsView, EndView, MemoryView, RefusalView};
 use tidegate_api::events::{EventView, EventsView};
 use tidegate_api::members::AnsweredView;
 use tidegate_api::orders::{KickView, MemberCountView};
@@ -15,6 +15,7 @@ use time::OffsetDateTime;
 
 /// `tidegate clients`: one line per connection, in the order of the response.
 pub(crate) fn clients_table(response: &ClientsView, width: Width) -> String {
+    let has_rates = response.clients.iter().any(|one| one.rate_span_ms.is_some());
     let table = Columns::new(&response.clients, width)
         .column("CLIENT", |one| cut_name(plain(&one.client_id), width))
         .column("ADDRESS", |one| plain(&one.address))
@@ -31,10 +32,15 @@ pub(crate) fn clients_table(response: &ClientsView, width: Width) -> String {
         .wide(">QUIET", |one| span(one.quiet_s))
         .column(">IN", |one| bytes(one.from_client_bytes))
         .column(">OUT", |one| bytes(one.to_client_bytes))
-        .wide(">PER S", |one| bytes(one.bytes_per_s));
+        .column_if(has_rates || width == Width::Wide, ">PER S", traffic);
     let out =
         if response.clients.is_empty() { "no such clients\n".to_owned() } else { table.print() };
     out + more_hint(response) + &member_notes(&response.members)
+}
+
+/// A client's bytes per second. An average over the whole connection is marked.
+pub(crate) fn traffic(client: &ClientView) -> String {
+    bytes(client.bytes_per_s) + if client.rate_span_ms.is_some() { "" } else { " avg" }
 }
 
 /// `tidegate clients --sort connects`
@@ -61,9 +67,9 @@ const fn more_hint(response: &ClientsView) -> &'static str {
     ""
 }
 
-/// Number of ended connections per client that are shown in full. A client that is closed every
-/// second would fill the screen.
-const ENDED_SHOWN_MAX: u32 = 2;
+/// Number of ended connections per client and reason that are shown in full. A client that is
+/// closed every second would fill the screen.
+const ENDED_SHOWN_MAX: usize = 2;
 
 /// `tidegate why`: all that is known about each connection and each refusal.
 pub(crate) fn client_reports(response: &ClientsView) -> String {
@@ -73,29 +79,67 @@ pub(crate) fn client_reports(response: &ClientsView) -> String {
     for (id, other_client) in conflicts {
         writeln!(out, "two clients use client id {id}, and the broker closes the one when the other comes: {other_client} is one").ok();
     }
-    let (mut ended_counts, mut others) = (BTreeMap::new(), BTreeMap::new());
+    let mut ends = BTreeMap::<_, Vec<&EndView>>::new();
     let mut explained = BTreeSet::new();
     for client in &response.clients {
-        let id = name(client);
-        let ended_count: &mut u32 = ended_counts.entry(id.clone()).or_default();
         if let Some(ended) = &client.ended {
-            *ended_count += 1;
-            if *ended_count > ENDED_SHOWN_MAX {
-                *others.entry((id, plain(&ended.reason))).or_insert(0_u32) += 1;
+            let alike = ends.entry((name_or_certificate(client), &ended.reason)).or_default();
+            alike.push(ended);
+            if alike.len() > ENDED_SHOWN_MAX {
                 continue;
             }
         }
         write_report(&mut out, client, &mut explained);
     }
-    for ((id, reason), count) in others {
-        writeln!(out, "{id}: {count} more before that, ended by {reason}").ok();
+    for ((name, reason), alike) in ends {
+        if let Some(others @ [.., first]) = alike.get(ENDED_SHOWN_MAX..) {
+            let count = others.len();
+            let (reason, since) = (plain(reason), moment(first.at_ms, first.ago_s));
+            writeln!(out, "{name}: {count} more before that, ended by {reason}, since {since}")
+                .ok();
+        }
     }
     for refusal in &response.refused {
         refused_line(&mut out, refusal, &mut explained);
     }
     // A member would not show more if it were queried directly.
     let silent = response.members.iter().filter(|member| !member.answered);
-    out + rest_hint(response) + &member_notes(&silent.cloned().collect::<Vec<_>>())
+    out + rest_hint(response)
+        + &memory_notes(&response.memory)
+        + &member_notes(&silent.cloned().collect::<Vec<_>>())
+}
+
+/// Since when all instances remember ended connections.
+pub(crate) fn memory_notes(memory: &[MemoryView]) -> String {
+    let mut out = String::new();
+    if let Some(since_ms) = memory.iter().filter_map(|one| one.since_ms).max() {
+        write!(out, "ended connections are remembered since {}", time_of_day(since_ms)).ok();
+        let frequent_ms = memory.iter().filter_map(|one| one.frequent_since_ms).max();
+        if let Some(frequent_ms) = frequent_ms.filter(|frequent_ms| *frequent_ms > since_ms) {
+            write!(
+                out,
+                ", frequent ones of a client or address since {}",
+                time_of_day(frequent_ms)
+            )
+            .ok();
+        }
+        out.push_str("; the access log has earlier ones\n");
+    }
+    for one in memory.iter().filter(|one| one.since_ms.is_none()) {
+        writeln!(out, "{} does not report how far back it remembers", plain(&one.instance)).ok();
+    }
+    out
+}
+
+/// Formats Unix milliseconds as `2026-11-23 20:41:48 UTC`.
+fn time_of_day(unix_ms: u64) -> String {
+    format!("{} UTC", clock(unix_ms).split('.').next().unwrap_or_default())
+}
+
+/// When something has happened: the time of day if it is known, and how long ago that is.
+fn moment(at_ms: Option<u64>, ago_s: u64) -> String {
+    let at = at_ms.map(|at_ms| time_of_day(at_ms) + ", ").unwrap_or_default();
+    format!("{at}{} ago", span(ago_s))
 }
 
 /// Where the connections are that `why` has no room for. Open ones come first, and `tidegate
@@ -106,7 +150,7 @@ fn rest_hint(response: &ClientsView) -> &'static str {
     } else if response.clients.iter().all(|client| client.ended.is_none()) {
         "more are connected: `tidegate clients --address ADDRESS --limit N` lists them\n"
     } else {
-        "earlier connections are only in the access log\n"
+        "more connections have ended, which are only in the access log\n"
     }
 }
 
@@ -126,10 +170,10 @@ fn refused_line(out: &mut String, refusal: &RefusalView, explained: &mut Explain
         0 | 1 => "once".to_owned(),
         count => format!("{count} times within {}", span(refusal.first_ago_s)),
     };
-    let last = span(refusal.last_ago_s);
+    let last = moment(refusal.last_at_ms, refusal.last_ago_s);
     writeln!(
         out,
-        "{address} was refused {times} by listener {listener} on {instance}, last {last} ago: {reason}"
+        "{address} was refused {times} by listener {listener} on {instance}, last {last}: {reason}"
     )
     .ok();
     let remedy = match (&refusal.ban, CloseReason::of(&reason)) {
@@ -158,6 +202,17 @@ fn name(client: &ClientView) -> String {
     }
 }
 
+/// Tells apart the clients that did not get to send an id.
+fn name_or_certificate(client: &ClientView) -> String {
+    match (&client.unverified_common_name, &client.common_name) {
+        (Some(refused), _) => format!("unverified certificate {}", plain(refused)),
+        (None, Some(verified)) if client.client_id.is_empty() => {
+            format!("certificate {}", plain(verified))
+        }
+        (None, _) => name(client),
+    }
+}
+
 fn write_report(out: &mut String, client: &ClientView, explained: &mut Explained) {
     let id = name(client);
     let (address, instance) = (plain(&client.address), plain(&client.instance));
@@ -181,6 +236,7 @@ fn write_report(out: &mut String, client: &ClientView, explained: &mut Explained
     } else if client.protocol.is_some() && client.ended.is_none() {
         line(out, "broker", "none has accepted it yet; `tidegate pools` shows their state");
     }
+    line(out, "began", &client.began_at_ms.map(time_of_day).unwrap_or_default());
     if let Some(ended) = &client.ended {
         write_end(out, ended, client.connack, explained);
     } else {
@@ -196,7 +252,7 @@ fn write_report(out: &mut String, client: &ClientView, explained: &mut Explained
     let (from, to) = (client.from_client_bytes, client.to_client_bytes);
     if from > 0 || to > 0 {
         let [from, to, rate] = [from, to, client.bytes_per_s].map(bytes);
-        line(out, "bytes", &format!("{from} from it, {to} to it, {rate} a second"));
+        line(out, "bytes", &format!("{from} from it, {to} to it, {rate} a second on average"));
     }
 }
 
@@ -208,6 +264,9 @@ fn facts(client: &ClientView) -> Vec<String> {
         ("", client.tls.as_deref()),
         ("user", client.user.as_deref()),
         ("certificate", client.common_name.as_deref()),
+        ("serial", client.serial.as_deref()),
+        ("unverified certificate", client.unverified_common_name.as_deref()),
+        ("unverified serial", client.unverified_serial.as_deref()),
         ("asked for", client.server_name.as_deref()),
     ] {
         facts.extend(value.map(|value| format!("{name} {}", plain(value)).trim().to_owned()));
@@ -222,7 +281,7 @@ fn facts(client: &ClientView) -> Vec<String> {
 }
 
 fn write_end(out: &mut String, ended: &EndView, connack: Option<u8>, explained: &mut Explained) {
-    let mut how = format!("{} ago: {}", span(ended.ago_s), plain(&ended.reason));
+    let mut how = format!("{}: {}", moment(ended.at_ms, ended.ago_s), plain(&ended.reason));
     if let Some(code) = connack {
         write!(how, ", CONNACK 0x{code:02x} {}", code_description(code)).ok();
     }
@@ -372,7 +431,7 @@ mod tests {
              why     least_connections: 12 connections there, 12.3 on average\n  \
              ended   3 s ago: connect_refused, CONNACK 0x87 not authorized\n  \
              remedy  Check credentials and bans at the broker.\n  \
-             bytes   1.2 KB from it, 4 B to it, 16 B a second\n\
+             bytes   1.2 KB from it, 4 B to it, 16 B a second on average\n\
              lb-3 has not answered\n"
         );
         let table = clients_table(&view(&response), Width::Narrow);
@@ -387,7 +446,7 @@ mod tests {
         let first = "two clients use client id meter-7, and the broker closes the one when the other comes: \
                      10.0.0.6:40000 on lb-3 is one\n";
         assert!(output.starts_with(first), "{output}");
-        let others = "meter-7: 7 more before that, ended by connect_refused\n";
+        let others = "meter-7: 7 more before that, ended by connect_refused, since 3 s ago\n";
         assert!(output.contains(others), "{output}");
         assert_eq!(output.matches("on lb-2").count(), 2, "{output}");
         response["clients"] = json!([]);
@@ -411,6 +470,53 @@ mod tests {
             clients_table(&view(&response), Width::Wide),
             "no such clients\nlb-3 has not answered\n"
         );
+    }
+
+    #[test]
+    fn a_report_has_times_of_day_and_says_how_far_back_it_reaches() {
+        const NOON_MS: u64 = 1_709_208_000_000;
+        let end = |reason: &str, second: u64| {
+            let ended =
+                json!({ "reason": reason, "ago_s": 60 - second, "at_ms": NOON_MS + 1000 * second });
+            json!({ "client_id": "a", "began_at_ms": NOON_MS, "ended": ended })
+        };
+        let mut clients: Vec<_> = (10..15).rev().map(|second| end("no_endpoint", second)).collect();
+        clients.push(end("endpoint_closed", 5));
+        let memory = json!([
+            { "instance": "lb-1", "since_ms": NOON_MS - 5000, "frequent_since_ms": NOON_MS + 2000 },
+            { "instance": "lb-2", "since_ms": NOON_MS },
+            { "instance": "lb-3" },
+        ]);
+        let text = client_reports(&view(&json!({ "clients": clients, "memory": memory })));
+        let last_lines = "  began   2024-02-29 12:00:00 UTC\n  \
+            ended   2024-02-29 12:00:05 UTC, 55 s ago: endpoint_closed\n\
+            a: 3 more before that, ended by no_endpoint, since 2024-02-29 12:00:10 UTC, 50 s ago\n\
+            ended connections are remembered since 2024-02-29 12:00:00 UTC, frequent ones of a client or address \
+            since 2024-02-29 12:00:02 UTC; the access log has earlier ones\n\
+            lb-3 does not report how far back it remembers\n";
+        assert!(text.ends_with(last_lines), "{text}");
+    }
+
+    #[test]
+    fn each_refused_certificate_of_an_address_is_shown_as_unverified_text() {
+        let refused = |name: &str| json!({ "unverified_common_name": name, "unverified_serial": "7A", "ended": { "reason": "tls_failed" } });
+        let clients = ["a", "a", "a", "b\u{202e}"].map(refused);
+        let text = client_reports(&view(&json!({ "clients": clients })));
+        assert!(
+            text.contains("unverified certificate b\u{fffd}, unverified serial 7A\n"),
+            "{text}"
+        );
+        assert!(text.contains("unverified certificate a: 1 more before that"), "{text}");
+    }
+
+    #[test]
+    fn a_table_with_current_rates_shows_them_and_marks_averages() {
+        let clients =
+            json!([{ "bytes_per_s": 24_000, "rate_span_ms": 1000 }, { "bytes_per_s": 9 }]);
+        let table = clients_table(&view(&json!({ "clients": clients })), Width::Narrow);
+        for end in ["PER S\n", "24.0 KB\n", "9 B avg\n"] {
+            assert!(table.contains(end), "{table}");
+        }
     }
 
     #[test]

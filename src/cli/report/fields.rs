@@ -138,6 +138,7 @@ impl Cleaner<'_> {
     fn busiest(&mut self, kind: &Value, name: &Value) -> Value {
         let kind = match kind.as_str() {
             Some("user") => NameKind::User,
+            Some("unverified_cn") => NameKind::Certificate,
             _ => NameKind::Client,
         };
         self.names.replace(kind, name.as_str().unwrap_or_default()).into()

@@ -68,6 +68,7 @@ fn log(line: &LimitedEvent<RefusedClient>) {
     let RefusedClient { origin, client, reason } = &line.event;
     tidegate_runtime::info!(
         target: "tidegate::access",
+        instance = tidegate_runtime::log::instance(),
         listener = %origin.listener,
         %client,
         reason = reason.label(),

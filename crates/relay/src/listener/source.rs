@@ -192,6 +192,7 @@ impl SourcePolicy {
             let (source, reason) = line.event;
             tidegate_runtime::info!(
                 target: "tidegate::access",
+                instance = tidegate_runtime::log::instance(),
                 listener = self.listener,
                 source,
                 reason = reason.label(),

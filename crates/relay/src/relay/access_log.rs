@@ -49,6 +49,7 @@ pub(super) fn closed(connection: &Connection, end: &ConnectionEnd, now: Instant)
         line.number("from_client_bytes", Some(connection.from_client.get()));
         line.number("to_client_bytes", Some(connection.to_client.get()));
         line.number("duration_ms", Some(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)));
+        line.text("will", will(&details));
         line.text("reason", Some(end.reason.label()));
         line.display("error", end.cause.as_ref().map(|cause| Chain(cause.as_ref())));
     });
@@ -57,6 +58,18 @@ pub(super) fn closed(connection: &Connection, end: &ConnectionEnd, now: Instant)
 fn add_names(line: &mut AccessLine, details: &Details) {
     line.text("client_id", details.client_id.as_deref());
     line.text("user", details.identity.get(NameField::User));
+    let certificate = details.identity.certificate();
+    line.text("cn", certificate.common_name);
+    line.text("serial", certificate.serial);
+    line.text("unverified_cn", certificate.unverified_common_name);
+    line.text("unverified_serial", certificate.unverified_serial);
+}
+
+/// `None`: no broker has a will of this connection.
+fn will(details: &Details) -> Option<&'static str> {
+    details.session_and_will.will_delay_s()?;
+    let is_held = details.will.as_ref().is_some_and(|will| will.is_held);
+    details.is_accepted().then_some(if is_held { "held" } else { "not_held" })
 }
 
 fn add_route(line: &mut AccessLine, connection: &Connection, details: &Details) {

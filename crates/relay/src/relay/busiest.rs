@@ -1,4 +1,5 @@
-//! The client ids, user names and addresses that connect most often, in a table of fixed size.
+//! The client ids, user names, refused certificates and addresses that connect most often, in a
+//! table of fixed size.
 //!
 //! It finds clients in a reconnect loop, which are rarely connected when an operator lists clients.
 //! A name keeps its entry while it connects more often than the others in its row: each other name
@@ -43,12 +44,24 @@ pub enum BusiestKind {
     User,
     /// The client's address; an IPv6 address stands for its /64.
     Address,
+    /// The common name of a certificate that was refused.
+    UnverifiedCn,
 }
 
 impl BusiestKind {
     /// The label in the API.
     pub fn label(self) -> &'static str {
         self.into()
+    }
+
+    /// The index of the kind's rows. A client whose certificate is refused sends no user name, so
+    /// these two share theirs.
+    const fn table(self) -> usize {
+        match self {
+            Self::ClientId => 0,
+            Self::User | Self::UnverifiedCn => 1,
+            Self::Address => 2,
+        }
     }
 }
 
@@ -57,7 +70,7 @@ impl BusiestKind {
 pub struct ConnectStats {
     /// The kind of name.
     pub kind: BusiestKind,
-    /// The client id, user name or address.
+    /// The client id, user name, common name or address.
     pub name: String,
     /// Connections, at least.
     pub connects: u32,
@@ -89,6 +102,7 @@ pub struct RefusedAddress {
 pub(super) struct EndedConnection<'v> {
     pub(super) client_id: Option<&'v str>,
     pub(super) user: Option<&'v str>,
+    pub(super) unverified_cn: Option<&'v str>,
     pub(super) address: IpAddr,
     pub(super) reason: CloseReason,
     pub(super) bytes: u64,
@@ -105,6 +119,7 @@ struct HalfCounts {
 #[derive(Clone, Debug)]
 struct Entry {
     hash: u64,
+    kind: BusiestKind,
     name: String,
     /// The current half of a window, and the two before: ten to fifteen minutes.
     halves: [HalfCounts; 3],
@@ -138,6 +153,7 @@ impl Entry {
         let last_reason = CloseReason::ClientClosed;
         Self {
             hash: 0,
+            kind: BusiestKind::ClientId,
             name: String::new(),
             halves: [none; 3],
             half,
@@ -211,6 +227,13 @@ impl BusiestClients {
                 name.push_str(beginning(user, NAME_BYTES));
             });
         }
+        if let Some(common_name) = ended.unverified_cn {
+            // Another seed keeps it apart from an equal user name.
+            let hash = xxh3_64_with_seed(common_name.as_bytes(), !self.seed);
+            self.count(BusiestKind::UnverifiedCn, hash, ended, now, |name| {
+                name.push_str(common_name);
+            });
+        }
         let address = ended.address.to_canonical();
         let hash = match address {
             IpAddr::V4(address) => xxh3_64_with_seed(&address.octets(), self.seed),
@@ -234,7 +257,7 @@ impl BusiestClients {
         write_name: impl FnOnce(&mut String),
     ) {
         let half = self.half(now);
-        let rows = &mut self.kinds[kind as usize];
+        let rows = &mut self.kinds[kind.table()];
         let index = usize::try_from(hash % rows.len() as u64).unwrap_or(0);
         let row = &mut rows[index];
         let Some(entry) = entry_for(row, hash, half) else {
@@ -245,7 +268,7 @@ impl BusiestClients {
             let mut name = std::mem::take(&mut entry.name);
             name.clear();
             write_name(&mut name);
-            *entry = Entry { hash, name, ..Entry::new(half, now) };
+            *entry = Entry { hash, kind, name, ..Entry::new(half, now) };
         }
         entry.rotate(half);
         let is_refused = ended.reason.is_refusal();
@@ -261,20 +284,15 @@ impl BusiestClients {
     /// The names in one of the [`PIECES`] that connected within the window, in no particular order.
     pub(super) fn stats(&self, piece: usize, now: Instant) -> impl Iterator<Item = ConnectStats> {
         let half = self.half(now);
-        let kinds = [BusiestKind::ClientId, BusiestKind::User, BusiestKind::Address]
-            .into_iter()
-            .zip(&self.kinds);
-        let entries = kinds.flat_map(move |(kind, rows)| {
-            rows.iter().skip(piece).step_by(PIECES).flatten().map(move |entry| (kind, entry))
-        });
-        entries.filter_map(move |(kind, entry)| {
+        let rows = self.kinds.iter().flat_map(move |rows| rows.iter().skip(piece).step_by(PIECES));
+        rows.flatten().filter_map(move |entry| {
             let mut counts = HalfCounts::default();
             // A worker may have begun the next half since `now` was read.
             let over = usize::try_from(half.saturating_sub(entry.half)).unwrap_or(usize::MAX);
             let kept = entry.halves.len().saturating_sub(over);
             entry.halves[..kept].iter().for_each(|half| counts.add(*half));
             (counts.connects > 0).then(|| ConnectStats {
-                kind,
+                kind: entry.kind,
                 name: entry.name.clone(),
                 connects: counts.connects,
                 refused: counts.refused.min(counts.connects),
@@ -292,7 +310,7 @@ impl BusiestClients {
         if self.refused_at.is_none_or(|at| now >= at + span) {
             return Vec::new();
         }
-        let entries = self.kinds[BusiestKind::Address as usize].iter().flatten();
+        let entries = self.kinds[BusiestKind::Address.table()].iter().flatten();
         let refused = entries.filter_map(|entry| {
             let reason = entry.last_refusal.filter(|_| now < entry.last + span)?;
             let refused =
@@ -316,6 +334,7 @@ mod tests {
         EndedConnection {
             client_id: Some(client_id),
             user: None,
+            unverified_cn: None,
             address: [10, 0, 0, 1].into(),
             reason: CloseReason::ClientClosed,
             bytes: 10,
@@ -349,6 +368,20 @@ mod tests {
         let most = others.map(|stats| stats.connects).max();
         assert_eq!(most, Some(1), "a count is never too high");
         assert_eq!(of(&all, "10.0.0.1").unwrap().connects, 100_250);
+    }
+
+    #[test]
+    fn a_refused_certificate_does_not_count_for_the_user_of_its_name() {
+        let start = Instant::now();
+        let mut busiest = BusiestClients::new(7, 1, start);
+        busiest.record(EndedConnection { user: Some("meter"), ..ended("") }, start);
+        let refused = EndedConnection { reason: CloseReason::TlsFailed, ..ended("") };
+        busiest.record(EndedConnection { unverified_cn: Some("meter"), ..refused }, start);
+        let all = stats(&busiest, start);
+        let named = all.iter().filter(|stats| stats.name == "meter");
+        let mut found: Vec<_> = named.map(|stats| (stats.kind.label(), stats.refused)).collect();
+        found.sort_unstable();
+        assert_eq!(found, [("unverified_cn", 1), ("user", 0)]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::connection::{Connection, RevocationState};
 use super::details::{ConnectionOrigin, Details, FailedAttempt, TlsVersion};
+use super::identity::ShownCertificate;
 use super::worker_clock::WorkerClock;
 use crate::goodbye::Holds;
 use std::net::SocketAddr;
@@ -193,6 +194,21 @@ impl ConnectionView<'_> {
         self.details.facts(self.connection.peer)
     }
 
+    /// The names of the client's certificate, also if it was refused.
+    pub fn certificate(&self) -> ShownCertificate<'_> {
+        self.details.identity.certificate()
+    }
+
+    /// A number that is equal for the connections of one client that have ended for this reason.
+    pub fn repetition_key(&self, reason: CloseReason) -> u64 {
+        self.details.end_keys(self.connection.peer, reason).repetition
+    }
+
+    /// The connection's index in its worker's registry.
+    pub fn key(&self) -> usize {
+        self.connection.waker.key as usize
+    }
+
     /// The connection's listener and pool.
     pub fn origin(&self) -> &ConnectionOrigin {
         self.connection.origin()
@@ -238,9 +254,7 @@ impl ConnectionView<'_> {
 
     /// Whether this is an MQTT client that a broker has accepted.
     pub const fn is_accepted(&self) -> bool {
-        self.details.level.is_some()
-            && self.details.endpoint.is_some()
-            && self.details.connack.is_none()
+        self.details.is_accepted()
     }
 
     /// Whether this is an MQTT client that a broker has accepted and that has stayed connected.

@@ -4,13 +4,16 @@
 use super::identity::{ClientNames, NameField};
 use crate::goodbye::Goodbyes;
 use serde::{Deserialize, Serialize};
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tidegate_api::client_query::ID_BYTES;
 use tidegate_brokers::pool::{PickContext, PickReason};
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::close_reason::CloseReason;
+use tidegate_tier::admission::source::{Prefixes, SourceKey};
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::ends::EndKeys;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::rules::{ClientFacts, NameDoubt};
 use tidegate_tier::wills::{ClientKeys, Tenant, TenantNames, WillKey};
@@ -108,6 +111,9 @@ pub(super) struct WillRecord {
     pub(super) is_known: bool,
     /// The client has sent a SUBSCRIBE, or resumed a session.
     pub(super) may_have_subscribed: bool,
+    /// The connection has ended, and that of its broker is held.
+    #[serde(skip)]
+    pub(super) is_held: bool,
 }
 
 /// Where a client's will would be published.
@@ -210,6 +216,11 @@ impl Details {
         }
     }
 
+    /// Whether this is an MQTT client that a broker has accepted.
+    pub(super) const fn is_accepted(&self) -> bool {
+        self.level.is_some() && self.endpoint.is_some() && self.connack.is_none()
+    }
+
     /// `None` before the CONNECT, and for other protocols.
     pub(super) fn class(&self) -> Option<ClientClass> {
         let class = ClientClass::new(
@@ -237,6 +248,24 @@ impl Details {
         }
     }
 
+    /// Whose end it is, for the memory of ended connections. A client without an id is known by its
+    /// address and its certificate.
+    pub(super) fn end_keys(&self, peer: SocketAddr, reason: CloseReason) -> EndKeys {
+        /// All workers have the same, so that their ends can be compared.
+        static KEY: LazyLock<SourceKey> =
+            LazyLock::new(|| SourceKey(RandomState::new().hash_one(())));
+        let address = KEY.address(self.client(peer).ip(), Prefixes { v4: 32, v6: 64 });
+        let client = match self.client_id.as_deref() {
+            None | Some("") => {
+                let certificate = self.identity.certificate();
+                let serial = certificate.serial.or(certificate.unverified_serial);
+                SourceKey(address).client_id(serial.unwrap_or_default().as_bytes())
+            }
+            Some(id) => KEY.client_id(id.as_bytes()),
+        };
+        EndKeys { repetition: client.wrapping_add(reason as u64), address }
+    }
+
     /// See [`ClientKeys::broker`].
     pub(super) fn broker_key(&self, origin: &ConnectionOrigin) -> Option<WillKey> {
         let address = self.endpoint?.to_string();
@@ -254,6 +283,13 @@ impl Details {
     pub(super) fn set_known(&mut self) {
         if let Some(will) = &mut self.will {
             will.is_known = true;
+        }
+    }
+
+    /// See [`WillRecord::is_held`].
+    pub(super) fn set_held(&mut self) {
+        if let Some(will) = &mut self.will {
+            will.is_held = true;
         }
     }
 
@@ -291,6 +327,7 @@ impl Details {
             topic: connect.will.as_ref().map(WillTopic::of),
             is_known: false,
             may_have_subscribed: false,
+            is_held: false,
         }));
     }
 
@@ -316,6 +353,23 @@ fn displayed_id(client_id: &[u8]) -> Box<str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ends_are_repetitions_if_client_and_reason_are_the_same() {
+        let key = |id: Option<&str>, serial: &str, host: u8, reason| {
+            let mut details = Details { client_id: id.map(Into::into), ..Details::default() };
+            details.identity.set(NameField::UnverifiedSerial, serial);
+            details.end_keys(([10, 0, 0, host], fastrand::u16(..)).into(), reason).repetition
+        };
+        let [failed, closed] = [CloseReason::TlsFailed, CloseReason::ClientClosed];
+        assert_eq!(key(Some("a"), "", 1, closed), key(Some("a"), "", 2, closed));
+        assert_ne!(key(Some("a"), "", 1, closed), key(Some("b"), "", 1, closed));
+        assert_ne!(key(Some("a"), "", 1, closed), key(Some("a"), "", 1, failed));
+        assert_eq!(key(None, "01", 1, failed), key(None, "01", 1, failed));
+        assert_ne!(key(None, "01", 1, failed), key(None, "02", 1, failed));
+        // A copy of a device's names does not displace that device.
+        assert_ne!(key(None, "01", 1, failed), key(None, "01", 2, failed));
+    }
 
     #[test]
     fn a_displayed_client_id_is_valid_utf8_and_truncated() {

@@ -411,6 +411,7 @@ impl ConnectionGuard {
         let ended = EndedConnection {
             client_id: details.client_id.as_deref(),
             user: details.identity.get(NameField::User),
+            unverified_cn: details.identity.get(NameField::UnverifiedCertificate),
             address: details.client(connection.peer).ip(),
             reason,
             bytes: connection.from_client.get() + connection.to_client.get(),
@@ -471,6 +472,7 @@ impl Drop for ConnectionGuard {
         let details = self.connection.details();
         let client = details.client(self.connection.peer).ip();
         let broker = details.endpoint.filter(|_| self.stage == SetupStage::Joined);
+        let keys = details.end_keys(self.connection.peer, end.reason);
         drop(details);
         context.registry.record_refusal(client, end.reason, listener);
         let now = Instant::now().into_std();
@@ -487,7 +489,7 @@ impl Drop for ConnectionGuard {
             cause: end.cause.as_ref().map(|cause| Chain(cause.as_ref()).to_string().into()),
             at: now,
         });
-        context.registry.leave(key, &mut self.charge, ending);
+        context.registry.leave(key, &mut self.charge, ending.map(|ending| (keys, ending)));
         context.tallies.closed[end.reason].add(1);
         self.log(&end, now);
     }

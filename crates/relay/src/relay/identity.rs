@@ -4,7 +4,7 @@ use tidegate_api::client_query::{NAME_BYTES, beginning};
 use tidegate_tier::rules::{NameDoubt, NameDoubts};
 
 /// User name, and names from TLS and the WebSocket upgrade. Most clients have one or none, so all
-/// share one allocation. The few that have [`NameDoubts`] keep them behind the names, as a number.
+/// share one allocation. The few that have [`NameDoubts`] keep them among the names, as a number.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct ClientNames(Option<Box<str>>);
 
@@ -22,6 +22,39 @@ pub(super) enum NameField {
     Origin,
     /// The `User-Agent` header.
     Agent,
+    /// The serial number of the client's certificate.
+    Serial = 7,
+    /// The common name of a certificate that was refused. Anybody can claim any name that way, so
+    /// it is only shown to operators, and decides nothing.
+    UnverifiedCertificate,
+    /// The serial number of that certificate.
+    UnverifiedSerial,
+}
+
+/// A client's certificate, for operators. Rules get only the verified common name, in
+/// [`tidegate_tier::rules::ClientFacts`].
+#[derive(Clone, Copy, Debug)]
+pub struct ShownCertificate<'a> {
+    /// The common name of a certificate that was verified.
+    pub common_name: Option<&'a str>,
+    /// The serial number of that certificate.
+    pub serial: Option<&'a str>,
+    /// The common name of a certificate that was refused.
+    pub unverified_common_name: Option<&'a str>,
+    /// The serial number of that certificate.
+    pub unverified_serial: Option<&'a str>,
+}
+
+impl ShownCertificate<'_> {
+    /// Whether an operator's text is its common name or its serial number. Tools print the latter
+    /// in either case, and some with colons.
+    pub fn is_named(&self, text: &str) -> bool {
+        let name = Some(beginning(text, NAME_BYTES));
+        let digits = text.chars().filter(|c| *c != ':').map(|c| c.to_ascii_uppercase());
+        let mut serials = self.serial.into_iter().chain(self.unverified_serial);
+        [self.common_name, self.unverified_common_name].contains(&name)
+            || serials.any(|serial| serial.chars().eq(digits.clone()))
+    }
 }
 
 /// Separates the names. Neither MQTT strings (3.1.1 §1.5.3) nor host names contain it.
@@ -30,7 +63,10 @@ const SEPARATOR: char = '\0';
 /// Longest user agent that is kept. The rest of what browsers send is of little use.
 const AGENT_BYTES: usize = 64;
 
-const NAMES: usize = 6;
+/// The position of the doubts. Positions never change, because a hand-over passes the whole text.
+const DOUBTS: usize = 6;
+
+const PARTS: usize = NameField::UnverifiedSerial as usize + 1;
 
 impl ClientNames {
     pub(super) fn set(&mut self, name: NameField, text: &str) {
@@ -44,7 +80,7 @@ impl ClientNames {
             NameField::User => NameDoubt::UsernameCut,
             NameField::Certificate => NameDoubt::CnCut,
             NameField::Server => NameDoubt::SniCut,
-            NameField::Path | NameField::Origin | NameField::Agent => return,
+            _ => return,
         };
         self.doubt(doubt, text.len() > bytes_max);
     }
@@ -54,27 +90,37 @@ impl ClientNames {
         let before = self.doubts();
         let after = before.with(doubt, holds);
         if after != before {
-            self.replace(NAMES, &after.0.to_string());
+            self.replace(DOUBTS, &after.0.to_string());
         }
     }
 
     pub(super) fn doubts(&self) -> NameDoubts {
-        NameDoubts(self.part(NAMES).and_then(|number| number.parse().ok()).unwrap_or(0))
+        NameDoubts(self.part(DOUBTS).and_then(|number| number.parse().ok()).unwrap_or(0))
     }
 
     fn replace(&mut self, at: usize, text: &str) {
-        let mut parts: [&str; NAMES + 1] = Default::default();
+        let mut parts: [&str; PARTS] = Default::default();
         let held = self.0.as_deref().unwrap_or_default();
         for (slot, part) in parts.iter_mut().zip(held.split(SEPARATOR)) {
             *slot = part;
         }
         parts[at] = text;
-        let joined = parts.join(SEPARATOR.encode_utf8(&mut [0; 4]));
-        self.0 = Some(joined.trim_end_matches(SEPARATOR).into());
+        let used = parts.iter().rposition(|part| !part.is_empty()).map_or(0, |last| last + 1);
+        self.0 = Some(parts[..used].join(SEPARATOR.encode_utf8(&mut [0; 4])).into());
     }
 
     pub(super) fn get(&self, name: NameField) -> Option<&str> {
         self.part(name as usize)
+    }
+
+    /// The names of the client's certificate.
+    pub(super) fn certificate(&self) -> ShownCertificate<'_> {
+        ShownCertificate {
+            common_name: self.get(NameField::Certificate),
+            serial: self.get(NameField::Serial),
+            unverified_common_name: self.get(NameField::UnverifiedCertificate),
+            unverified_serial: self.get(NameField::UnverifiedSerial),
+        }
     }
 
     fn part(&self, at: usize) -> Option<&str> {
@@ -99,6 +145,24 @@ mod tests {
         assert_eq!(identity.get(NameField::User), Some(&*"\u{fc}".repeat(64)));
         assert_eq!(identity.get(NameField::Certificate), Some("meter 7"));
         assert_eq!(identity.get(NameField::Server), Some("mqtt.example"));
+    }
+
+    #[test]
+    fn a_refused_certificate_is_found_by_its_names_and_is_no_verified_one() {
+        let mut identity = ClientNames::default();
+        identity.set(NameField::UnverifiedCertificate, &"m".repeat(200));
+        identity.set(NameField::UnverifiedSerial, "7A5C");
+        assert_eq!(identity.get(NameField::Certificate), None);
+        assert_eq!(identity.doubts(), NameDoubts::default());
+        for (text, expected) in [
+            (&*"m".repeat(200), true),
+            ("7a:5c", true),
+            ("7A5C", true),
+            ("7A", false),
+            ("m", false),
+        ] {
+            assert_eq!(identity.certificate().is_named(text), expected, "{text}");
+        }
     }
 
     #[test]

@@ -56,6 +56,7 @@ pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
 pub use context::{LEGACY_RULE, ListenerContext, SniRoutes, ZoneContexts};
 pub use details::{ConnectionOrigin, FailedAttempt};
 pub use event_loop::EventLoop;
+pub use identity::ShownCertificate;
 pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, WorkerInbox};
 pub use kernel::bound_unsent;
 pub use kernel::keepalive::{disable_keep_alive, keep_alive};

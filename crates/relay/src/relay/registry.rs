@@ -17,7 +17,6 @@ use crate::relay::busiest::{self, BusiestClients, ConnectStats, EndedConnection,
 use crate::relay::refusals::{RefusalSummary, RefusalTable};
 use parking_lot::Mutex;
 use slab::Slab;
-use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,6 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::priority::{CONTROL_THREAD, give_way};
+use tidegate_tier::ends::{EndKeys, EndMemory, EndReach};
 use tidegate_tier::wills::ClientKeys;
 use tidegate_wire::network::Network;
 use tokio::sync::mpsc::{self, error::TrySendError};
@@ -62,10 +62,7 @@ struct Table {
     pings: IdleWatch,
     slow: SlowQueue,
     shed: Vec<u32>,
-    /// The last connections that ended, oldest first.
-    ended: VecDeque<(Arc<Connection>, CloseRecord)>,
-    /// How many have left the front of `ended`.
-    forgotten: usize,
+    ended: EndMemory<(Arc<Connection>, CloseRecord)>,
     /// Sends connections to another process.
     migration_tx: Option<mpsc::Sender<MigratedConnection>>,
 }
@@ -90,7 +87,7 @@ const PIECE: usize = 64;
 /// Slow connections among which stalled clients are looked for.
 const SLOWEST_MAX: usize = 128;
 
-/// Closed connections that are remembered, over all workers.
+/// The latest closed connections that are remembered, over all workers. As many earlier ones are.
 const ENDED_MAX: usize = 4096;
 
 impl ConnectionRegistry {
@@ -109,8 +106,7 @@ impl ConnectionRegistry {
                 pings: IdleWatch::default(),
                 slow: SlowQueue::new(Arc::clone(&buffers)),
                 shed: Vec::new(),
-                ended: VecDeque::new(),
-                forgotten: 0,
+                ended: EndMemory::new(ENDED_MAX / workers, now),
                 migration_tx: None,
             }),
             open: Arc::default(),
@@ -169,7 +165,14 @@ impl ConnectionRegistry {
     /// Records a client that was refused at accept, of which only the address is known.
     pub fn record_refusal_at_accept(&self, address: IpAddr, reason: CloseReason, listener: &str) {
         self.record_refusal(address, reason, listener);
-        let ended = EndedConnection { client_id: None, user: None, address, reason, bytes: 0 };
+        let ended = EndedConnection {
+            client_id: None,
+            user: None,
+            unverified_cn: None,
+            address,
+            reason,
+            bytes: 0,
+        };
         self.record_ended(ended, Instant::now().into_std());
     }
 
@@ -256,32 +259,34 @@ impl ConnectionRegistry {
         });
     }
 
-    /// Like [`Self::scan`], for the connections that ended last, newest first. Leaves out those
+    /// Like [`Self::scan`], for the ended connections in memory, newest first. Leaves out those
     /// that end meanwhile.
     pub fn scan_ended(
         &self,
         clock: &WorkerClock,
         mut visitor: impl FnMut(&ConnectionView<'_>) -> bool,
     ) {
-        // Counted from the first connection that ever ended, because the queue moves between two
-        // pieces.
-        let (mut before, mut piece) = (usize::MAX, Vec::with_capacity(PIECE));
+        let (mut before, mut piece) = (u64::MAX, Vec::with_capacity(PIECE));
         loop {
-            let table = self.table.lock();
-            let end = before.saturating_sub(table.forgotten).min(table.ended.len());
-            let first = end.saturating_sub(PIECE);
-            piece.extend(table.ended.range(first..end).rev().cloned());
-            before = table.forgotten + first;
-            drop(table);
+            for (number, ended) in self.table.lock().ended.before(before).take(PIECE) {
+                before = number;
+                piece.push(ended.clone());
+            }
+            let is_last = piece.len() < PIECE;
             let at = ViewTime::read(clock);
             let mut ended = piece.drain(..);
             if !ended.all(|(connection, ending)| at.view(&connection, Some(&ending), &mut visitor))
-                || first == 0
+                || is_last
             {
                 return;
             }
             give_way();
         }
+    }
+
+    /// How far back [`Self::scan_ended`] is complete.
+    pub fn reach(&self) -> EndReach {
+        self.table.lock().ended.reach()
     }
 
     /// Calls `visitor` for the clients that do not read, among the few connections that have been
@@ -395,7 +400,12 @@ impl ConnectionRegistry {
 
     /// Removes the connection at `key`. With an `ending` it is remembered among those that ended
     /// last.
-    pub(super) fn leave(&self, key: u32, charge: &mut BufferCharge, ending: Option<CloseRecord>) {
+    pub(super) fn leave(
+        &self,
+        key: u32,
+        charge: &mut BufferCharge,
+        ending: Option<(EndKeys, CloseRecord)>,
+    ) {
         let mut table = self.table.lock();
         if charge.buffered() != BufferedBytes::default() {
             table.slow.charge(key, charge, BufferedBytes::default(), 0);
@@ -403,14 +413,9 @@ impl ConnectionRegistry {
         table.idle.forget(key);
         table.pings.forget(key);
         let ended = table.connections.try_remove(key as usize);
-        let mut forgotten = None;
-        if let (Some(connection), Some(ending)) = (ended, ending) {
-            if table.ended.len() >= ENDED_MAX / self.buffers.workers() {
-                forgotten = table.ended.pop_front();
-                table.forgotten += 1;
-            }
-            table.ended.push_back((connection, ending));
-        }
+        let forgotten = ended.zip(ending).map(|(connection, (keys, ending))| {
+            table.ended.push(keys, ending.at, (connection, ending))
+        });
         drop(table);
         drop(forgotten);
         self.open.fetch_sub(1, Relaxed);

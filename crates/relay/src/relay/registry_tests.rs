@@ -17,7 +17,8 @@ fn enter(registry: &ConnectionRegistry, port: u16) -> u32 {
 
 fn enter_and_leave(registry: &ConnectionRegistry, port: u16) {
     let ending = CloseRecord { reason: CloseReason::ClientClosed, cause: None, at: now() };
-    registry.leave(enter(registry, port), &mut BufferCharge::default(), Some(ending));
+    let keys = EndKeys { repetition: port.into(), address: port.into() };
+    registry.leave(enter(registry, port), &mut BufferCharge::default(), Some((keys, ending)));
 }
 
 #[test]
@@ -39,16 +40,16 @@ fn a_scan_visits_each_connection_once_without_the_lock_of_the_table() {
 
 #[test]
 fn connections_that_end_during_a_scan_of_the_ended_cause_no_repetition() {
-    let (registry, mut ports) = (registry(ENDED_MAX / 256), Vec::new());
+    let (registry, mut ports) = (registry(ENDED_MAX / 128), Vec::new());
     for port in 0..COUNT {
         enter_and_leave(&registry, port);
     }
     registry.scan_ended(&WorkerClock::default(), |connection| {
         assert!(!registry.table.is_locked());
         ports.push(connection.client().port());
-        enter_and_leave(&registry, COUNT);
+        enter_and_leave(&registry, COUNT + u16::try_from(ports.len()).unwrap());
         true
     });
-    // Two pieces are copied before the oldest 72 are forgotten.
-    assert_eq!(ports, (72..COUNT).rev().collect::<Vec<_>>());
+    // The oldest 65 are forgotten while the second piece is visited.
+    assert_eq!(ports, (65..COUNT).rev().collect::<Vec<_>>());
 }

@@ -58,6 +58,7 @@ struct Controls {
     /// needs this copy, and that of the format in `is_json`.
     logs_access: AtomicBool,
     is_json: AtomicBool,
+    instance: String,
 }
 
 impl Controls {
@@ -72,8 +73,8 @@ impl Controls {
 static CONTROLS: OnceLock<Controls> = OnceLock::new();
 
 /// Installs the global subscriber, unless the process has one already (tests, the demo). Dropping
-/// the guard flushes the log.
-pub fn start(level: &str, lines: LogFormat) -> WorkerGuard {
+/// the guard flushes the log. `instance` is the name in the access log.
+pub fn start(level: &str, lines: LogFormat, instance: &str) -> WorkerGuard {
     let refused_lines = Arc::default();
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(QUEUE_LINES)
@@ -95,11 +96,17 @@ pub fn start(level: &str, lines: LogFormat) -> WorkerGuard {
             refused_lines,
             logs_access,
             is_json,
+            instance: instance.to_owned(),
         };
         // This can only happen once, because there is one global subscriber.
         let _first = CONTROLS.set(controls);
     }
     guard
+}
+
+/// The name of the instance, for the lines of the access log that [`access`] does not write.
+pub fn instance() -> Option<impl tracing::Value> {
+    CONTROLS.get().map(|controls| display(&controls.instance))
 }
 
 /// Lines that found the queue full, or that the output has refused.
@@ -167,6 +174,7 @@ pub fn access(message: &str, add_fields: impl FnOnce(&mut AccessLine)) {
     let format = if controls.is_json.load(Relaxed) { LogFormat::Json } else { LogFormat::Text };
     LINE.with_borrow_mut(|line| {
         line.begin(format, wall_time(), message);
+        line.word("instance", &controls.instance);
         add_fields(line);
         // A full queue drops the line, and reports no error.
         controls.writer.make_writer().write_all(line.end()).ok();

@@ -7,6 +7,7 @@ use super::path::{self, ListedCertificate, PathRefusal};
 use super::revocation::{Revocation, RevocationRules};
 use super::search::{INTERMEDIATES_MAX, PathSearch, with_key_of};
 use crate::profile::TlsSide;
+use crate::refused;
 use crate::settings::{ClientAuth, ClientSettings};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
@@ -101,6 +102,9 @@ impl ClientCertVerifier for ClientVerifier {
                 Error::UnknownRevocationStatus
             })
         });
+        if verified.is_err() {
+            refused::record(end_entity);
+        }
         match (verified, gap.into_inner()) {
             (Err(error), Some(gap)) if error != CertificateError::Revoked.into() => Err(gap.into()),
             (verified, _) => verified.map(|()| ClientCertVerified::assertion()),
@@ -116,6 +120,7 @@ impl ClientCertVerifier for ClientVerifier {
         with_key_of(cert, TlsSide::Client, |cert| {
             verify_tls12_signature(message, cert, dss, &self.rules.algorithms)
         })
+        .inspect_err(|_| refused::record(cert))
     }
 
     fn verify_tls13_signature(
@@ -127,6 +132,7 @@ impl ClientCertVerifier for ClientVerifier {
         with_key_of(cert, TlsSide::Client, |cert| {
             verify_tls13_signature(message, cert, dss, &self.rules.algorithms)
         })
+        .inspect_err(|_| refused::record(cert))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

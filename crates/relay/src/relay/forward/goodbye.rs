@@ -173,6 +173,7 @@ impl Connection {
 
     /// The client has left: passes its broker's connection to the holds.
     pub(crate) fn hold(&self, ticket: HoldTicket, held: HeldConnection<impl HeldSocket>) {
+        self.details().set_held();
         let keys = self.details().comeback_keys(self.origin());
         ticket.report_departure(keys, self.accepted);
         ticket.hold(held);

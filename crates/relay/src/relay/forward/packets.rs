@@ -148,6 +148,7 @@ fn record_shadowed(action: InspectionAction, guard: &ConnectionGuard) {
     let details = connection.details();
     tidegate_runtime::info!(
         target: "tidegate::access",
+        instance = tidegate_runtime::log::instance(),
         listener = %connection.origin().listener,
         client = %details.client(connection.peer),
         client_id = details.client_id.as_deref(),

@@ -17,10 +17,14 @@ use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::metrics::{Tally, tls_index};
 use tidegate_tier::rules::NameDoubt;
 use tidegate_tier::storm::NEWEST_FIRST_AFTER;
-use tidegate_tls::{LEGACY_ADVICE, Store, TlsError, TlsFacts, describe, subject};
+use tidegate_tls::{
+    LEGACY_ADVICE, OpenedRecords, Store, TlsError, TlsFacts, TlsState, describe, subject,
+    with_refused_certificate,
+};
 use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::mqtt::rewrite::TemplateField;
 use tidegate_wire::proxy_protocol::Tlvs;
+use tidegate_wire::tls::common_name::CertificateNames;
 use tokio::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,8 +78,7 @@ pub(super) async fn complete_handshake(
             .map_err(|_elapsed| handshake_timed_out())?
             .map_err(|error| interrupted(error, waited))?;
         deadline += connection.waker.lag();
-        opened = handshake::step(&mut client.stream, &mut tls, &mut client.leftover)
-            .map_err(tls_failed)?;
+        opened = step(client, guard, &mut tls).map_err(tls_failed)?;
     }
     // With TLS 1.3 only a ticket is left to send. It goes out with the first bytes for the client,
     // which saves a write and a segment. With TLS 1.2 the client waits for our Finished.
@@ -101,7 +104,7 @@ pub(super) async fn complete_handshake(
     let is_clients = proxied.terminated_tls().is_none();
     guard.connection.details().tls = Some(TlsVersion::of(facts.version));
     if is_clients {
-        record_names(guard, store, &facts);
+        record_names(guard, store, &facts, tls.certificate());
     }
     if client.leftover.is_empty() {
         guard.record_handshake();
@@ -115,6 +118,22 @@ pub(super) async fn complete_handshake(
     client.tls = Some(facts);
     client.stream.set_tls(Box::new(tls));
     Ok(Handshake::Complete)
+}
+
+/// Processes a flight of the client, and records the names of a certificate that it fails on.
+fn step(
+    client: &mut PendingClient,
+    guard: &ConnectionGuard,
+    tls: &mut TlsState,
+) -> Result<OpenedRecords, TlsError> {
+    let (opened, refused) =
+        with_refused_certificate(|| handshake::step(&mut client.stream, tls, &mut client.leftover));
+    if let Some(names) = refused {
+        let identity = &mut guard.connection.details().identity;
+        identity.set(NameField::UnverifiedCertificate, &names.common_name.unwrap_or_default());
+        identity.set(NameField::UnverifiedSerial, &names.serial);
+    }
+    opened
 }
 
 /// Whether the error of a first step is caused by the hello, and not by bytes behind it. In TLS
@@ -190,9 +209,11 @@ impl Drop for WaitingHello<'_> {
     }
 }
 
-fn record_names(guard: &ConnectionGuard, store: &Store, facts: &TlsFacts) {
+fn record_names(guard: &ConnectionGuard, store: &Store, facts: &TlsFacts, leaf: Option<&[u8]>) {
+    let serial = leaf.and_then(CertificateNames::read).map(|names| names.serial);
     let names = [
         (NameField::Certificate, &facts.client_common_name),
+        (NameField::Serial, &serial),
         (NameField::Server, &facts.server_name),
     ];
     let mut details = guard.connection.details();
