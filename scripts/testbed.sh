@@ -32,6 +32,7 @@ command_acceptance() {
         case $tests in . | test_websocket.py*) need chromium=chromium node=nodejs /usr/share/nodejs/mqtt=node-mqtt && need_paho_java ;; esac
         case $tests in . | test_floating_address.py*) need keepalived=keepalived curl=curl sysctl=procps && need_newer_keepalived ;; esac
         case $tests in . | test_old_processes.py*) need prometheus=prometheus ;; esac
+        case $tests in . | test_questions.py*) need "${BROWSER_PACKAGES[@]}" ;; esac
         case $tests in . | test_recipes.py*) need curl=curl && need_traefik ;; esac
     fi
     need_python
@@ -239,7 +240,7 @@ command_fairness() {
 #
 # Exits with 0 if all commands do what the guide shows, with 1 if one does not, and with 2 if there is no result.
 command_guide() {
-    need mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base curl=curl || exit 2
+    need mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base curl=curl jq=jq || exit 2
     launch guide "$@"
 }
 
