@@ -39,6 +39,11 @@ impl AddressMatch {
         Self::new(IpRangeSet::all())
     }
 
+    /// The number of its ranges of addresses.
+    pub(crate) fn ranges(&self) -> usize {
+        self.set.len()
+    }
+
     pub(crate) fn is_everyone(&self) -> bool {
         self.set == IpRangeSet::all()
     }

@@ -186,6 +186,11 @@ impl<'f> ImportedTables<'f> {
         old_host::report(&mut self.0);
     }
 
+    /// Adds a TODO for each broker whose name only a container may be able to look up.
+    pub fn report_container_names(&mut self) {
+        old_host::report_container_names(&mut self.0);
+    }
+
     /// Lets the relative paths of the source's files begin at `directory`. Returns the files that
     /// are in use, without the lists that the import has made.
     pub fn resolve_paths(&mut self, directory: &str) -> BTreeSet<String> {

@@ -46,6 +46,8 @@ pub use sources::{FileAccess, ImportError, SyntaxError};
 
 use format::SourceFormat;
 use model::DraftConfig;
+use protocol::MqttBrokers;
+use std::collections::HashMap;
 
 /// The result of an import.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,14 +98,35 @@ fn convert<'f>(
     paths: &[String],
     files: &'f dyn FileAccess,
 ) -> Result<DraftConfig<'f>, ImportError> {
-    let mut config = DraftConfig::new(files);
+    let mut texts = HashMap::new();
+    let mut config = convert_files(paths, DraftConfig::new(files), &mut texts)?;
+    // The protocol of a listener can follow from a later one, and decides what its lines become.
+    if let Some(mqtt_brokers) = MqttBrokers::find(&config) {
+        config = DraftConfig::new(files);
+        config.mqtt_brokers = mqtt_brokers;
+        config = convert_files(paths, config, &mut texts)?;
+    }
+    config.finish();
+    Ok(config)
+}
+
+/// `texts` keeps the named files for a second conversion, because a pipe can be read only once.
+fn convert_files<'f>(
+    paths: &[String],
+    mut config: DraftConfig<'f>,
+    texts: &mut HashMap<String, String>,
+) -> Result<DraftConfig<'f>, ImportError> {
     let mut haproxy = Vec::new();
     for path in config.sources.expand(paths)? {
         if config.sources.is_read(&path) {
             // A file that another one has included.
             continue;
         }
-        let (file, text) = config.sources.read(&path)?;
+        let (file, text) = match texts.get(&path) {
+            Some(text) => (config.sources.add(&path, text)?, text.clone()),
+            None => config.sources.read(&path)?,
+        };
+        texts.insert(path.clone(), text.clone());
         match format::detect(&path, &text)? {
             // All files together are one configuration, as for `haproxy -f`.
             SourceFormat::HaProxy => haproxy.push((file, text)),
@@ -117,6 +140,5 @@ fn convert<'f>(
     if !haproxy.is_empty() {
         haproxy::import(&mut config, &haproxy)?;
     }
-    config.finish();
     Ok(config)
 }

@@ -6,8 +6,9 @@ use crate::differences::{NO_STICK_TABLE, OTHER_HASH, WAITS_FOR_BROKER};
 use crate::ledger::Statement;
 use crate::note::{LeftOutLines, Note, NoteLevel, Notes, SourcePos};
 use crate::ports::UnconvertedPort;
+use crate::protocol::MqttBrokers;
 use crate::resolver::{self, DraftResolver};
-use crate::sources::{FileAccess, InputFiles};
+use crate::sources::{FileAccess, ImportError, InputFiles};
 use crate::value::{TomlTable, TomlValue};
 use crate::{conflicts, dashboard, unread};
 use std::collections::{HashMap, HashSet};
@@ -39,6 +40,8 @@ pub(crate) struct DraftConfig<'f> {
     /// The resolver that became `dns.servers`.
     pub(crate) resolver_in_use: Option<DraftResolver>,
     pub(crate) unconverted: Vec<UnconvertedPort>,
+    /// What an earlier conversion of the same source has found.
+    pub(crate) mqtt_brokers: MqttBrokers,
     listener_names: TakenNames,
     pool_names: TakenNames,
     /// Indices in `pools` by name.
@@ -326,6 +329,7 @@ impl<'f> DraftConfig<'f> {
             left_out: LeftOutLines::default(),
             resolvers: Vec::new(),
             resolver_in_use: None,
+            mqtt_brokers: MqttBrokers::default(),
             listener_names: TakenNames::new(),
             pool_names: TakenNames::new(),
             by_name: HashMap::new(),
@@ -346,6 +350,24 @@ impl<'f> DraftConfig<'f> {
         let mut notes = Notes::default();
         notes.explain(pos, what, text);
         self.add_comments(notes);
+    }
+
+    /// Counts the values in a listener's rules and its brokers towards the limit of words. Each
+    /// port gets a copy of them, so this fails at once if `ports_left` more copies would not fit.
+    pub(crate) fn count_copies(
+        &self,
+        listener: &DraftListener,
+        ports_left: usize,
+    ) -> Result<(), ImportError> {
+        let values = listener.rules.iter().flat_map(TomlTable::entries);
+        let values = values.map(|(_, value)| match value {
+            TomlValue::List(values) => values.len(),
+            _ => 1,
+        });
+        let names: HashSet<_> = listener.pool_names().into_iter().collect();
+        let pools = names.into_iter().filter_map(|name| self.pool(name));
+        let brokers = pools.map(|pool| pool.endpoints.len());
+        self.sources.count_for_port(listener.pos.file, values.chain(brokers).sum(), ports_left)
     }
 
     /// Adds a listener under a free name, or merges it into an equal one with the same address.

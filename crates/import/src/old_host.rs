@@ -33,6 +33,36 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
     config.listeners_mut().for_each(report_rules);
 }
 
+/// Adds a TODO for each broker with a name that only a container may be able to look up. Unlike
+/// those of [`report`], such a name fails on the old host, too.
+pub(crate) fn report_container_names(config: &mut DraftConfig<'_>) {
+    // A name server in the network answers all hosts alike.
+    let mut servers = config.resolver_in_use.iter().flat_map(|resolver| &resolver.servers);
+    if servers.any(|server| !is_local(&host_of(server))) {
+        return;
+    }
+    let listed = resolver::names_in_hosts_file(config.sources.files());
+    for pool in config.pools.iter_mut().filter(|pool| !pool.is_commented_out) {
+        let endpoints = pool.endpoints.iter().map(|endpoint| &endpoint.address);
+        for address in endpoints.chain(&pool.names) {
+            let host = host_of(address);
+            if is_container_name(&host) && !listed.contains(&host) {
+                let text = "this name may be known only in the old proxy's container or by its search domain; write a name or address at which all instances reach the server. If `getent hosts` finds it on each of their hosts, leave it as it is";
+                pool.notes.todo(pool.pos, address, text);
+            }
+        }
+    }
+}
+
+/// Whether a host is a name without a domain, as the services of Compose are, or in a domain of
+/// Docker, Podman or Kubernetes.
+fn is_container_name(host: &str) -> bool {
+    const DOMAINS: [&str; 5] =
+        [".docker.internal", ".containers.internal", ".dns.podman", ".svc", ".cluster.local"];
+    let is_name = host.parse::<IpAddr>().is_err() && !host.contains('$');
+    is_name && (!host.contains('.') || DOMAINS.iter().any(|domain| host.ends_with(domain)))
+}
+
 /// A program on the old host comes from another address than loopback when it connects to a new one.
 fn report_rules(listener: &mut DraftListener) {
     for key in ["accept_proxy.from", "trust_forwarded.from"] {

@@ -3,6 +3,7 @@
 
 use crate::ledger::is_listed;
 use crate::model::{DraftConfig, DraftListener, DraftPool, DraftProtocol, port_of};
+use std::collections::HashSet;
 
 /// Why the time-outs for silent connections are gone.
 pub(crate) const NO_IDLE_TIMEOUT: &str = "not needed for MQTT: TCP keepalive finds dead connections; idle = \"strict\" closes silent clients by their own keep-alive";
@@ -19,6 +20,8 @@ pub(crate) const SHARED_PORT: &str = "has other web traffic, too: the former pro
 
 const PORTS_DISAGREE: &str = "this port and the brokers' port suggest different protocols, so protocol is \"tcp\". If TLS ends at the brokers, replace it with tls = \"passthrough\"";
 
+const LIKE_OTHER_LISTENER: &str = "its clients are taken to speak MQTT, like those that another listener sends to the same port of the brokers. If they do not, set protocol = \"tcp\"";
+
 /// How the output names a port of a web site.
 pub(crate) const NO_SIGN_OF_MQTT: &str = "HTTP without a sign of MQTT";
 
@@ -32,6 +35,41 @@ const DASHBOARD_PORTS: [u16; 3] = [18_083, 18_084, 15_672];
 
 /// Ports of services that often stand beside MQTT: `MySQL`, `PostgreSQL`, AMQP, Redis, Kafka, STOMP.
 const OTHER_SERVICE_PORTS: [u16; 7] = [3306, 5432, 5671, 5672, 6379, 9092, 61_613];
+
+/// The brokers to which some listener sends plain MQTT. They get the same bytes from a listener
+/// that ends TLS, so that one has MQTT too, whatever its ports suggest.
+#[derive(Default)]
+pub(crate) struct MqttBrokers(HashSet<(String, bool)>);
+
+impl MqttBrokers {
+    /// Those of a converted source. `None` if knowing them would change no listener.
+    pub(crate) fn find(config: &DraftConfig<'_>) -> Option<Self> {
+        let pools_where = |is_wanted: fn(&DraftListener) -> bool| {
+            let listeners = config.listeners().filter(|listener| is_wanted(listener));
+            let names: HashSet<_> = listeners.flat_map(DraftListener::pool_names).collect();
+            names.into_iter().filter_map(|name| config.pool(name))
+        };
+        let read = pools_where(|listener| listener.protocol == DraftProtocol::Mqtt);
+        let brokers = Self(read.flat_map(Self::keys).collect());
+        let mut unread = pools_where(|listener| {
+            listener.protocol == DraftProtocol::Tcp && listener.settings.has("tls")
+        });
+        unread.any(|pool| brokers.covers(pool)).then_some(brokers)
+    }
+
+    /// Each address of a pool, with whether it is reached by TLS.
+    fn keys(pool: &DraftPool) -> impl Iterator<Item = (String, bool)> {
+        let has_tls = pool.settings.has("tls");
+        pool.addresses().map(move |address| (address.to_owned(), has_tls))
+    }
+
+    /// Whether all brokers of a pool are known, and on no usual port of WebSocket.
+    fn covers(&self, pool: &DraftPool) -> bool {
+        !pool.is_empty()
+            && Self::keys(pool).all(|key| self.0.contains(&key))
+            && !has_websocket_port(pool)
+    }
+}
 
 /// The comment for a source that matches only the prefix of a path.
 pub(crate) fn path_prefix_note(path: &str) -> String {
@@ -127,9 +165,13 @@ fn choose(
     let guesses: Vec<_> = pools
         .map(|pool| {
             if known.is_none() && ports_disagree(port, has_tls, pool) {
-                (DraftProtocol::Tcp, Some(PORTS_DISAGREE))
-            } else {
-                guess(port, has_tls, pool)
+                return (DraftProtocol::Tcp, Some(PORTS_DISAGREE));
+            }
+            match guess(port, has_tls, pool) {
+                (DraftProtocol::Tcp, _) if has_tls && config.mqtt_brokers.covers(pool) => {
+                    (DraftProtocol::Mqtt, Some(LIKE_OTHER_LISTENER))
+                }
+                guessed => guessed,
             }
         })
         .collect();

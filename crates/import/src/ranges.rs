@@ -33,6 +33,11 @@ impl IpRangeSet {
         self.v4.is_empty() && self.v6.is_empty()
     }
 
+    /// The number of its ranges.
+    pub(crate) fn len(&self) -> usize {
+        self.v4.len() + self.v6.len()
+    }
+
     /// Whether the set stands for "all addresses but some". It then has the last address of both
     /// families, which no client has and nobody lists.
     pub(crate) fn is_all_others(&self) -> bool {
@@ -127,7 +132,12 @@ impl UndecidedRanges {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.v4.is_empty() && self.v6.is_empty()
+        self.len() == 0
+    }
+
+    /// The number of its ranges.
+    pub(crate) fn len(&self) -> usize {
+        self.v4.len() + self.v6.len()
     }
 
     pub(crate) fn to_set(&self) -> IpRangeSet {
@@ -151,10 +161,10 @@ impl RemainingRanges {
         }
     }
 
-    fn is_empty(&self) -> bool {
+    fn len(&self) -> usize {
         match self {
-            Self::Sorted { ranges, .. } => ranges.is_empty(),
-            Self::Tree(tree) => tree.is_empty(),
+            Self::Sorted { ranges, .. } => ranges.len(),
+            Self::Tree(tree) => tree.len(),
         }
     }
 

@@ -20,6 +20,10 @@ const WORDS_MAX: usize = 2_000_000;
 /// more listeners.
 const PORTS_MAX: usize = 20_000;
 
+/// Ranges of addresses that the rules of one listener may copy: the longest list twice. Each takes
+/// up to a hundred bytes.
+const RANGES_MAX: usize = 5_000_000;
+
 /// Files and environment variables.
 pub trait FileAccess {
     /// The value of an environment variable.
@@ -87,6 +91,11 @@ pub enum ImportError {
         /// The limit and what it counts.
         limit: String,
     },
+    /// The rules of a section in this file would take gigabytes.
+    #[error(
+        "{0}: the rules of one section test more than {RANGES_MAX} address ranges, where each rule counts its lists, and each limit the addresses of the rules before it; join rules that have the same action"
+    )]
+    TooManyRanges(String),
 }
 
 /// Why the rest of a file cannot be read.
@@ -186,12 +195,17 @@ impl<'f> InputFiles<'f> {
             path: path.to_owned(),
             why: error.to_string(),
         })?;
+        Ok((self.add(path, &text)?, text))
+    }
+
+    /// Counts a file that has been read, and returns its number.
+    pub(crate) fn add(&mut self, path: &str, text: &str) -> Result<u32, ImportError> {
         let number = *self.numbers.entry(path.to_owned()).or_insert_with(|| {
             self.names.push(path.to_owned());
             u32::try_from(self.names.len() - 1).unwrap_or(u32::MAX)
         });
         self.count_bytes(number, text.len())?;
-        Ok((number, text))
+        Ok(number)
     }
 
     /// Counts text of a file, or text that is made from it, towards the limit.
@@ -224,9 +238,23 @@ impl<'f> InputFiles<'f> {
         if self.ports > PORTS_MAX {
             return Err(limit_exceeded(self.name(file), format!("{PORTS_MAX} ports")));
         }
-        self.count_words(file, ports.saturating_mul(lines)).map_err(|_| {
-            limit_exceeded(self.name(file), format!("{WORDS_MAX} words and lines for all ports"))
-        })
+        self.count_for_port(file, ports.saturating_mul(lines), 0)
+    }
+
+    /// Counts words that are converted again for a port. Fails also if there is no room for as many
+    /// for each of `ports_left`.
+    pub(crate) fn count_for_port(
+        &self,
+        file: u32,
+        words: usize,
+        ports_left: usize,
+    ) -> Result<(), ImportError> {
+        self.words.set(self.words.get().saturating_add(words));
+        if self.words.get().saturating_add(words.saturating_mul(ports_left)) > WORDS_MAX {
+            let limit = format!("{WORDS_MAX} words and lines for all ports");
+            return Err(limit_exceeded(self.name(file), limit));
+        }
+        Ok(())
     }
 
     pub(crate) fn name(&self, file: u32) -> &str {
@@ -253,6 +281,33 @@ impl<'f> InputFiles<'f> {
             Some(more @ 1..) => format!("{shown} and {more} more"),
             _ => shown,
         }
+    }
+}
+
+/// Counts the ranges of addresses that the rules of a listener copy. A rule copies each list that
+/// it names, and a limit the addresses that reach it, so a short source can take gigabytes.
+#[derive(Default)]
+pub(crate) struct CopiedRanges(Cell<usize>);
+
+impl CopiedRanges {
+    /// Counts ranges that are about to be copied. `false`: they are too many, so leave them out.
+    /// [`Self::finish_listener`] then fails.
+    pub(crate) fn allow(&self, ranges: usize) -> bool {
+        self.0.set(self.0.get().saturating_add(ranges));
+        !self.is_exceeded()
+    }
+
+    /// Whether the import will fail, so that further work on this listener is wasted.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.0.get() > RANGES_MAX
+    }
+
+    /// Ends the count for a listener of the file `path`.
+    pub(crate) fn finish_listener(&self, path: &str) -> Result<(), ImportError> {
+        if self.0.take() > RANGES_MAX {
+            return Err(ImportError::TooManyRanges(path.to_owned()));
+        }
+        Ok(())
     }
 }
 

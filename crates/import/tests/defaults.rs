@@ -330,6 +330,48 @@ fn input_that_would_fill_the_memory_is_refused() {
     }
 }
 
+#[test]
+fn rules_that_would_copy_gigabytes_of_addresses_are_refused() {
+    let hosts = || (0..10_000).map(|host| format!("10.{}.{}.1", host / 256, host % 256));
+    let list = hosts().collect::<Vec<_>>().join("\n");
+    let each = |line: &str| hosts().map(|host| line.replace("HOST", &host)).collect::<String>();
+    let section = |binds: &str, lines: &str| {
+        format!(
+            "listen a\n{binds}{lines} server s 192.0.2.1:1883\nbackend b\n server s 192.0.2.2:1883\n"
+        )
+    };
+    let one_port = |lines: &str| section(" bind :1883\n", lines);
+    let accept = " tcp-request connection accept if { src HOST }\n";
+    let ranges = "f: the rules of one section test more than 5000000 address ranges";
+    let words = "f: more than 2000000 words and lines for all ports";
+    let ports = || (0..10).map(|range| (1000 + 100 * range, 1049 + 100 * range));
+    let binds: Vec<_> = ports().map(|(first, last)| format!(" bind :{first}-{last}\n")).collect();
+    let listens: Vec<_> = ports().map(|(first, last)| format!("listen {first}-{last};")).collect();
+    for (text, expected) in [
+        (one_port(&each(&format!("{accept} tcp-request connection track-sc0 src\n"))), ranges),
+        (one_port(&each(" tcp-request connection reject if { src -f list }\n")), ranges),
+        (one_port(&each(" use_backend b if { src -f list }\n")), ranges),
+        (one_port(&(each(" acl many src -f list\n") + " use_backend b if many\n")), ranges),
+        (
+            section(&binds.concat(), " use_backend b if { src -f list }\n default_backend a\n"),
+            words,
+        ),
+        (
+            format!(
+                "stream {{ geo $to {{ default a; {} }} upstream a {{ server 192.0.2.1:1883; }}
+                 upstream b {{ server 192.0.2.2:1883; }} server {{ {} proxy_pass $to; }} }}",
+                each("HOST b;\n"),
+                listens.concat()
+            ),
+            words,
+        ),
+    ] {
+        let files = Folder(&[("f", &text), ("list", &list)]);
+        let error = import(&["f".to_owned()], &files).map(drop).unwrap_err().to_string();
+        assert!(error.starts_with(expected), "{error}");
+    }
+}
+
 fn nginx_root(url: &str, line: &str) -> String {
     format!(
         "http {{ server {{ listen 80; proxy_set_header Upgrade $http_upgrade; {line}\n location / {{ proxy_pass {url}; }} }} }}"

@@ -41,6 +41,7 @@ impl FileAccess for Source {
             "office" => "10.1.0.0/16\n",
             "feed" => "10.7.0.0/16\n",
             "empty" => "",
+            "typo" => "10.0.0.7/0\n",
             _ => return Err(io::ErrorKind::NotFound.into()),
         };
         self.list_reads.set(self.list_reads.get() + 1);
@@ -137,4 +138,10 @@ fn an_exception_for_an_empty_list_counts_like_one_for_a_list_with_entries() {
             assert_eq!(result.closed.len(), 1, "{lines}\n{}", result.text);
         }
     }
+}
+
+#[test]
+fn a_list_that_tidegate_would_refuse_is_copied() {
+    let result = Source::new("connection reject if { src -f typo }; default_backend a").import();
+    assert!(result.text.contains("deny_file = \"m.deny.cidr\""), "{}", result.text);
 }

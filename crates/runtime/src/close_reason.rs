@@ -126,7 +126,9 @@ pub enum CloseReason {
     PrefaceTooLarge,
     /// The first packet was no CONNECT.
     #[strum(message = "another protocol than MQTT")]
-    #[strum(props(remedy = "`error` in the log names what it looks like: HTTP, a PROXY header."))]
+    #[strum(props(
+        remedy = "`error` in the log names what it looks like, such as HTTP. A PROXY header needs `accept_proxy` in the listener, and `proxy_protocol` in the pool if the brokers expect one."
+    ))]
     NotMqtt,
     /// A TLS client connected to a port without TLS.
     #[strum(message = "TLS on a port without TLS")]

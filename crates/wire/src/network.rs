@@ -61,6 +61,13 @@ impl Network {
         })
     }
 
+    /// Whether a text such as `10.0.0.5/0` names a host, but stands for all addresses. Some people
+    /// take `/0` for "no range".
+    pub fn is_host_with_prefix_zero(text: &str) -> bool {
+        let network = text.parse::<IpNet>();
+        network.is_ok_and(|network| network.prefix_len() == 0 && !network.addr().is_unspecified())
+    }
+
     fn new(network: IpNet) -> Self {
         // An IPv4-mapped IPv6 address, as an IPv6 socket reports it, is treated as IPv4.
         let mapped = match (network.addr().to_canonical(), network.prefix_len().checked_sub(96)) {

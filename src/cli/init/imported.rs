@@ -90,6 +90,7 @@ impl ImportedSource {
         if !keeps_host && tier.first().is_some_and(|host| !host.is_loopback()) {
             tables.report_old_host();
         }
+        tables.report_container_names();
         let directory = std::env::current_dir().context("cannot resolve the working directory")?;
         let directory =
             directory.to_str().context("the name of the working directory is not UTF-8")?;

@@ -302,7 +302,9 @@ fn source(patterns: &Patterns<'_>, files: &dyn FileAccess) -> Result<AddressMatc
                 (networks.len(), entry.split('#').next().unwrap_or_default().trim());
             add_network(&mut networks, address)
                 .ok_or_else(|| AddressError::InvalidEntry((*file).to_owned()))?;
-            can_stay &= networks.len() == before + 1 && address.parse::<Network>().is_ok();
+            can_stay &= networks.len() == before + 1
+                && address.parse::<Network>().is_ok()
+                && !Network::is_host_with_prefix_zero(address);
         }
         // A file with a lone CR cannot stay in use. tidegate ends a line there, and would read the
         // rest of a comment as an entry.

@@ -118,6 +118,9 @@ impl<'a> BackendChooser<'a, '_> {
                 }
             }
         }
+        if self.acls.copied_ranges.is_exceeded() {
+            return BackendChoice::default();
+        }
         if let Some(line) = by_path {
             self.note_other_paths(line, &lines);
         }

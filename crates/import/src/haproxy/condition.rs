@@ -1,12 +1,13 @@
 //! Conditions after `if` and `unless`, evaluated as far as they are the same for all clients of a
 //! listener.
 
+use super::ImportContext;
 use super::acl::{self, AclTest};
 use crate::access::AddressMatch;
 use crate::ledger::{Line, WordLedger};
 use crate::model::DraftProtocol;
 use crate::ranges::IpRangeSet;
-use crate::sources::FileAccess;
+use crate::sources::{CopiedRanges, FileAccess};
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -99,6 +100,7 @@ pub(super) struct Acls<'a> {
     clients: ServedClients<'a>,
     files: &'a dyn FileAccess,
     file_tests: &'a FileTests,
+    pub(super) copied_ranges: &'a CopiedRanges,
 }
 
 /// The index of `if` or `unless`, or else the number of words.
@@ -112,13 +114,14 @@ impl<'a> Acls<'a> {
         ledger: &'a WordLedger<'a>,
         clients: ServedClients<'a>,
         files: &'a dyn FileAccess,
-        file_tests: &'a FileTests,
+        context: &'a ImportContext<'_>,
     ) -> Self {
         let mut lines: HashMap<_, Vec<_>> = HashMap::new();
         for line in ledger.all(&["acl"]) {
             lines.entry(line.word(1)).or_default().push(line);
         }
-        Self { lines, read: HashMap::new(), clients, files, file_tests }
+        let ImportContext { file_tests, copied_ranges, .. } = context;
+        Self { lines, read: HashMap::new(), clients, files, file_tests, copied_ranges }
     }
 
     /// The tests of a name, of which one has to hold. Those of addresses are joined, because there
@@ -127,11 +130,14 @@ impl<'a> Acls<'a> {
         let Some(lines) = self.lines.get(name) else {
             return [predefined(name)].into();
         };
-        let read = || {
+        let read = || -> Rc<[AclTest]> {
             let (mut tests, mut sources) = (Vec::new(), Vec::new());
             for line in lines {
                 // An unknown test is reported with the rules that depend on it.
                 line.carry_all();
+                if !self.copied_ranges.allow(sources.last().map_or(0, AddressMatch::ranges)) {
+                    return Rc::default();
+                }
                 match (self.file_tests.test(line.from(2), self.files), tests.last_mut()) {
                     (AclTest::Source(addresses), _) => sources.push(addresses),
                     (AclTest::PassthroughSni(more), Some(AclTest::PassthroughSni(known))) => {
@@ -164,7 +170,8 @@ impl<'a> Acls<'a> {
         holds
     }
 
-    /// Reads and carries over the condition of a line. Without one, it always holds.
+    /// Reads and carries over the condition of a line. Without one, it always holds. It never holds
+    /// once the listener has copied too many addresses, which fails the import.
     pub(super) fn condition(&mut self, line: &'a Line<'a>, received: Received) -> Condition {
         let at = start(line);
         line.carry(at..usize::MAX);
@@ -179,6 +186,7 @@ impl<'a> Acls<'a> {
             wanted ^= (word.len() - name.len()) % 2 == 1;
             let tests = match name {
                 "" => continue,
+                _ if self.copied_ranges.is_exceeded() => return Condition::default(),
                 "or" | "||" => {
                     all = join(all, std::mem::replace(&mut group, constant(is_if)), !is_if);
                     continue;
@@ -198,11 +206,21 @@ impl<'a> Acls<'a> {
                 condition.waits |= needs(test) == Received::Data;
                 term = join(term, literal(self.clients.evaluate(test, received), wanted), !wanted);
             }
+            if !self.copied_ranges.allow(ranges_added(&group, &term)) {
+                return Condition::default();
+            }
             group = join(group, term, is_if);
             wanted = is_if;
         }
         Condition { alternatives: join(all, group, !is_if), ..condition }
     }
+}
+
+/// The most ranges of addresses by which `group` grows when `term` is joined to it. Each
+/// alternative of one may get a copy of the other's addresses.
+fn ranges_added(group: &[Alternative], term: &[Alternative]) -> usize {
+    let ranges = |all: &[Alternative]| all.iter().map(|one| one.addresses.ranges()).sum::<usize>();
+    ranges(term) * group.len().max(1) + ranges(group) * term.len().saturating_sub(1)
 }
 
 fn is_about_protocol(test: &AclTest, clients: ServedClients<'_>) -> bool {

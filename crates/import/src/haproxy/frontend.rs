@@ -67,8 +67,10 @@ pub(super) fn listeners<'a>(
     // Most comments are about the section, so only its first listener gets them.
     let mut seen = HashSet::new();
     let mut unserved = Vec::new();
+    let mut ports_left = all().count();
     for (bind, addresses) in &binds {
         for address in addresses {
+            ports_left -= 1;
             let port = Port {
                 context,
                 proxy,
@@ -76,8 +78,9 @@ pub(super) fn listeners<'a>(
                 address,
                 route: route.as_ref().and_then(Option::as_ref),
             };
-            let Some(mut listener) = port.listener(has_ports, all().nth(1).is_some(), config)
-            else {
+            let listener = port.listener(has_ports, all().nth(1).is_some(), config);
+            context.copied_ranges.finish_listener(config.sources.name(bind.pos.file))?;
+            let Some(mut listener) = listener else {
                 let why = "HTTP that does not reach the brokers";
                 config.unconverted.push(UnconvertedPort::tcp(bind.pos, address, why));
                 unserved.push((bind.pos, address));
@@ -87,6 +90,7 @@ pub(super) fn listeners<'a>(
                 listener.name.push_str("-v6");
             }
             listener.notes.drop_repeated(&mut seen);
+            config.count_copies(&listener, ports_left)?;
             config.add_listener(listener);
         }
         bind.settle();
@@ -221,8 +225,7 @@ impl<'a> Port<'a> {
             verify: parameters.named(&["verify"]).last().map_or("", |verify| verify.value),
             path: self.route.map_or("", |route| &route.path),
         };
-        let file_tests = &self.context.file_tests;
-        let mut acls = Acls::new(ledger, clients, files, file_tests);
+        let mut acls = Acls::new(ledger, clients, files, self.context);
         let mut rules = RequestRules { has_data: self.route.is_some(), ..RequestRules::default() };
         rules.read(self.proxy, ledger, &mut acls);
         let received = if rules.has_data { Received::Data } else { Received::Handshake };
@@ -251,7 +254,7 @@ impl<'a> Port<'a> {
         for (backend, ledger) in &backends {
             let known = rules.refusals.len();
             let withheld = rules.withheld_headers.len();
-            rules.read(backend, ledger, &mut Acls::new(ledger, clients, files, file_tests));
+            rules.read(backend, ledger, &mut Acls::new(ledger, clients, files, self.context));
             for (_, line) in rules.refusals.iter().skip(known).filter(|_| names.len() > 1) {
                 line.note(NoteLevel::Closes, line.keyword(), "refuses only clients of this backend; the rules of tidegate are for all clients of a listener");
             }

@@ -25,7 +25,7 @@ mod words;
 use crate::ledger::report_unsettled;
 use crate::model::DraftConfig;
 use crate::note::{NoteLevel, Notes};
-use crate::sources::ImportError;
+use crate::sources::{CopiedRanges, ImportError};
 use condition::FileTests;
 use global::Global;
 use section::{HaproxySections, Proxy};
@@ -41,6 +41,8 @@ struct ImportContext<'s> {
     /// The expressions of `set-var`, by the action with the variable's name.
     variables: HashMap<&'s str, String>,
     file_tests: FileTests,
+    /// The count for the listener that is being converted.
+    copied_ranges: CopiedRanges,
 }
 
 /// Converts all files together, as `haproxy -f` reads them.
@@ -63,6 +65,7 @@ pub(crate) fn import(
         tables: by_name(|proxy| proxy.last("stick-table").is_some()),
         variables: assignments.collect(),
         file_tests: FileTests::default(),
+        copied_ranges: CopiedRanges::default(),
     };
     for proxy in proxies.iter().filter(|proxy| proxy.last("bind").is_some()) {
         if proxy.is_disabled() {

@@ -8,6 +8,7 @@ use crate::access::{AccessRules, AccessVerdict, AddressMatch};
 use crate::ledger::{Line, WordLedger, is_listed};
 use crate::note::NoteLevel;
 use crate::ranges::IpRangeSet;
+use crate::sources::CopiedRanges;
 use crate::time;
 use crate::value::TomlTable;
 use crate::websocket::{ACCESS_HEADERS, CHANGED_ACCESS_HEADER, CHANGED_HEADER};
@@ -53,6 +54,7 @@ struct RuleList<'a, 'r> {
     found: &'r mut RequestRules<'a>,
     proxy: &'a Proxy<'a>,
     stage: Stage,
+    copied_ranges: &'a CopiedRanges,
     /// Some addresses skip the rest of the list.
     has_accepted: bool,
     /// The tests of an accepting rule that tidegate cannot express. It matters only if a later
@@ -96,27 +98,36 @@ impl<'a> RequestRules<'a> {
                 _ => Received::Data,
             };
             self.access.begin_list();
-            let mut list =
-                RuleList { found: self, proxy, stage, has_accepted: false, exception: None };
+            let mut list = RuleList {
+                found: self,
+                proxy,
+                stage,
+                copied_ranges: acls.copied_ranges,
+                has_accepted: false,
+                exception: None,
+            };
+            // All conditions first: reading them is quick, and shows whether they are too large.
+            let mut rules = Vec::new();
             for line in &lines {
                 match stage_of(line).filter(|(own, _)| *own == stage) {
                     Some((Stage::Http | Stage::Redirect, _)) if !proxy.is_http() => line.ignore(),
                     Some((_, action)) => {
-                        let condition = acls.condition(line, received);
-                        let is_for_all = !list.has_accepted && list.exception.is_none();
-                        list.found.has_data |=
-                            condition.waits && received == Received::Data && is_for_all;
-                        let spares_some = !is_for_all || condition.tests_address;
-                        if condition.tests_path
-                            && spares_some
-                            && is_listed(REFUSALS, line.word(action))
-                        {
-                            line.note(NoteLevel::Todo, "path", PATH_WITH_EXCEPTION);
-                        }
-                        list.rule(line, action, &condition.alternatives);
+                        rules.push((*line, action, acls.condition(line, received)));
                     }
                     None => {}
                 }
+            }
+            for (line, action, condition) in rules {
+                if list.copied_ranges.is_exceeded() {
+                    return;
+                }
+                let is_for_all = !list.has_accepted && list.exception.is_none();
+                list.found.has_data |= condition.waits && received == Received::Data && is_for_all;
+                let spares_some = !is_for_all || condition.tests_address;
+                if condition.tests_path && spares_some && is_listed(REFUSALS, line.word(action)) {
+                    line.note(NoteLevel::Todo, "path", PATH_WITH_EXCEPTION);
+                }
+                list.rule(line, action, &condition.alternatives);
             }
         }
     }
@@ -152,6 +163,7 @@ impl<'a> RuleList<'a, '_> {
                     self.refuse(line, action, alternative);
                 }
             }
+            _ if is_listed("expect-proxy track-sc*", action) && !self.may_copy_undecided() => {}
             "expect-proxy" if line.word(at + 1) == "layer4" => {
                 if let Some(addresses) = self.by_address(alternatives) {
                     self.found.access.other_files.extend_from_slice(&addresses.files);
@@ -175,6 +187,11 @@ impl<'a> RuleList<'a, '_> {
             }
             _ => line.close(action, "has no counterpart, and may decide which clients are served"),
         }
+    }
+
+    /// Counts a copy of the addresses that reach a rule. `false`: the import fails for its size.
+    fn may_copy_undecided(&self) -> bool {
+        self.copied_ranges.allow(self.found.access.undecided.len())
     }
 
     fn change_header(&mut self, line: &Line<'_>, at: usize, alternatives: &[Alternative]) {
@@ -246,6 +263,7 @@ impl<'a> RuleList<'a, '_> {
             [] => {
                 self.found.access.add(AccessVerdict::Refuse, alternative.addresses.clone());
             }
+            [(AclTest::Above(_), true)] if !self.may_copy_undecided() => {}
             [(AclTest::Above(test), true)] => {
                 let addresses = self.found.access.add_limit(&alternative.addresses);
                 self.found.limits.add(line, test, self.proxy.name(), self.stage, addresses);

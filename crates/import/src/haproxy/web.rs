@@ -10,7 +10,7 @@ use crate::note::LeftOutLines;
 use crate::protocol::{self, ONE_PATH, SHARED_PORT};
 use crate::sources::FileAccess;
 use crate::websocket;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use tidegate_wire::websocket::UpgradeRules;
 
 pub(super) struct WebSocketRoute<'s> {
@@ -72,6 +72,7 @@ pub(super) fn find<'s>(
     let mut backends = names.into_iter().filter_map(|name| context.backends.get(name));
     let takes_any_path =
         !tests_paths(proxy, files) && !backends.any(|backend| tests_paths(backend, files));
+    let mut pools = HashMap::new();
     routes.into_iter().find_map(|(backend, tests)| {
         let (mut paths, mut ignores_case) = (Vec::new(), false);
         for test in &tests {
@@ -85,15 +86,13 @@ pub(super) fn find<'s>(
             .map(|path| path.trim_end_matches('*'))
             .filter(|path| path.starts_with('/'));
         let path = whole.min_by_key(|path| !path.contains("mqtt")).map(str::to_owned);
-        let pool = backend::pool(
-            context.backends.get(backend)?,
-            context,
-            Some(0),
-            &mut LeftOutLines::default(),
-        );
+        let section = context.backends.get(backend)?;
+        let pool = pools.entry(backend).or_insert_with(|| {
+            backend::pool(section, context, Some(0), &mut LeftOutLines::default())
+        });
         let upgrades = tests.contains(&AclTest::Upgrade(true));
-        let is_mqtt = protocol::is_mqtt_over_websocket(&pool, &paths.concat(), upgrades)
-            || names_subprotocol(context.backends.get(backend)?)
+        let is_mqtt = protocol::is_mqtt_over_websocket(pool, &paths.concat(), upgrades)
+            || names_subprotocol(section)
             || (!has_others && names_subprotocol(proxy));
         // RabbitMQ has its own default.
         let usual = if pool.ports().contains(&15_675) { "/ws" } else { "/mqtt" };
@@ -127,6 +126,8 @@ pub(super) fn dashboard(
 ) -> DashboardRoute {
     let chosen = proxy.lines.iter().filter(|line| line.keyword() == "use_backend");
     let names = chosen.map(|line| line.word(1)).chain(proxy.default_backend());
+    let mut seen = HashSet::new();
+    let names = names.filter(|name| seen.insert(*name));
     let found = names.filter_map(|name| context.backends.get(name)).find(|backend| {
         protocol::has_dashboard_port(&backend::pool(
             backend,

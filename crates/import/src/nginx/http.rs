@@ -83,7 +83,7 @@ pub(super) fn server<'t>(
             location.convert(&ledger, definitions, listener, config);
             location.report_others(&locations, listener);
             ledger.finish(&mut config.left_out)
-        });
+        })?;
     } else if let ([location], true) = (&*locations, has_dashboard)
         && matches!(selector(location), ("" | "^~", "/"))
     {
@@ -91,7 +91,7 @@ pub(super) fn server<'t>(
             let ledger = definitions.ledger(&[server, location], directive);
             convert_dashboard(&ledger, definitions, listener, config);
             ledger.finish(&mut config.left_out)
-        });
+        })?;
     } else {
         let why = if has_dashboard && !could_be_mqtt(server) {
             notes.todo(server.pos, "server", dashboard::HAS_RULES);

@@ -63,18 +63,20 @@ pub(super) fn add_listeners<'t>(
     sockets: Vec<(&'t Statement, String)>,
     config: &mut DraftConfig<'_>,
     convert: impl Fn(&'t Statement, &mut DraftListener, &mut DraftConfig<'_>) -> Notes,
-) {
+) -> Result<(), ImportError> {
     // Most comments are about the server, so only its first listener gets them.
     let mut seen = HashSet::new();
-    for (directive, bind) in sockets {
+    for (ports_left, (directive, bind)) in (0..sockets.len()).rev().zip(sockets) {
         let origin = format!("listen {}", directive.word(1));
         let mut listener =
             DraftListener { pos: directive.pos, origin, bind, ..DraftListener::default() };
         let notes = convert(directive, &mut listener, config);
         listener.notes.extend(notes);
         listener.notes.drop_repeated(&mut seen);
+        config.count_copies(&listener, ports_left)?;
         config.add_listener(listener);
     }
+    Ok(())
 }
 
 fn addresses(directive: &Statement, default_port: Option<u16>) -> Result<Vec<String>, ListenError> {

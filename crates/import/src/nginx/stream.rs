@@ -33,7 +33,7 @@ pub(super) fn server<'t>(
             let ledger = definitions.ledger(&[server], directive);
             convert(&ledger, definitions, listener, config);
             ledger.finish(&mut config.left_out)
-        });
+        })?;
     }
     // Each listener's ledger has had all of its directives.
     server.settle();

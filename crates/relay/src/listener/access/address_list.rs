@@ -1,7 +1,8 @@
 //! The format of allow and deny lists: one address or range per line, such as `203.0.113.0/24`.
 //!
 //! A `#` or `;` begins a comment, also after an entry. Blank lines, spaces around an entry and a
-//! byte-order mark are ignored. Lines end with LF, CRLF or CR.
+//! byte-order mark are ignored. Lines end with LF, CRLF or CR. Two forms are refused because they
+//! would not do what their writer meant: `10.0.0.1;10.0.0.2` and `10.0.0.1/0`.
 
 use crate::listener::AddressSet;
 use std::fmt;
@@ -39,7 +40,8 @@ pub struct InvalidLines {
 }
 
 impl InvalidLines {
-    fn record(&mut self, line: usize, entry: &str) {
+    /// `hint` follows the text of the line.
+    fn record(&mut self, line: usize, entry: &str, hint: &str) {
         if self.named.len() >= LISTED_MAX {
             self.more += 1;
             return;
@@ -47,9 +49,9 @@ impl InvalidLines {
         // Anything else may be a secret: the configuration may name the wrong file.
         let resembles_address = entry.len() <= SHOWN_BYTES_MAX
             && entry.contains(['.', ':'])
-            && entry.chars().all(|c| c.is_ascii_hexdigit() || ".:/-*, ".contains(c));
+            && entry.chars().all(|c| c.is_ascii_hexdigit() || ".:/-*,; ".contains(c));
         let shown = if resembles_address { format!(" \"{entry}\"") } else { String::new() };
-        self.named.push(format!("line {line}{shown}"));
+        self.named.push(format!("line {line}{shown}{hint}"));
     }
 }
 
@@ -69,15 +71,22 @@ impl std::error::Error for InvalidLines {}
 pub(super) fn parse(text: &str) -> Result<AddressSet, InvalidList> {
     let mut invalid = InvalidLines::default();
     let entries = encoding::lines(text).zip(1..).filter_map(|(line, number)| {
-        let entry = line.split(['#', ';']).next().unwrap_or_default().trim();
-        if entry.is_empty() {
-            return None;
+        let line = line.split('#').next().unwrap_or_default().trim();
+        let (entry, comment) = line.split_once(';').unwrap_or((line, ""));
+        match entry.trim_end() {
+            "" => {}
+            _ if is_another_entry(comment) => {
+                invalid.record(number, line, " (write each address in a line of its own)");
+            }
+            entry if entry.ends_with("/0") && Network::is_host_with_prefix_zero(entry) => {
+                invalid.record(number, entry, " (/0 means all addresses)");
+            }
+            entry => return entry.parse().map_err(|_| invalid.record(number, entry, "")).ok(),
         }
-        let network: Result<Network, _> = entry.parse();
-        network.map_err(|_| invalid.record(number, entry)).ok()
+        None
     });
     let mut ipv6_entries = 0;
-    let entries = entries.take_while(|network| {
+    let entries = entries.take_while(|network: &Network| {
         ipv6_entries += usize::from(matches!(network.bounds(), NetworkBounds::V6(..)));
         ipv6_entries <= IPV6_ENTRIES_MAX
     });
@@ -86,6 +95,12 @@ pub(super) fn parse(text: &str) -> Result<AddressSet, InvalidList> {
         return Err(InvalidList::TooLong);
     }
     if invalid.named.is_empty() { Ok(set) } else { Err(InvalidList::Lines(invalid)) }
+}
+
+/// Whether the text after a `;` is no comment, but the rest of a list with separators.
+fn is_another_entry(comment: &str) -> bool {
+    let next = comment.split([';', ',']).next().unwrap_or_default().trim();
+    !next.is_empty() && next.parse::<Network>().is_ok()
 }
 
 #[cfg(test)]
@@ -109,6 +124,30 @@ mod tests {
         let longest = "::\n".repeat(4_194_304) + "10.0.0.1\n# ::1\n";
         assert_eq!(parse(&longest).unwrap().ranges(), 2);
         assert_eq!(parse(&(longest + "1::/64")), Err(InvalidList::TooLong));
+    }
+
+    #[test]
+    fn an_entry_that_would_be_misread_is_refused_with_the_cause() {
+        let (own_line, all) = ("a line of its own", "/0 means all addresses");
+        for (line, expected) in [
+            ("10.0.0.7;10.0.0.8", Some(own_line)),
+            ("10.0.0.7 ; 2001:db8::/32; 10.0.0.9 # three", Some(own_line)),
+            ("10.0.0.7/0", Some(all)),
+            ("2001:db8::1/0 ; one host", Some(all)),
+            ("10.0.0.7; 10.0.0.8 was its former address", None),
+            ("10.0.0.7 # 10.0.0.8;10.0.0.9", None),
+            (";10.0.0.7;10.0.0.8", None),
+            ("10.0.0.7;", None),
+            ("0.0.0.0/0", None),
+            ("::/0", None),
+            ("10.0.0.7/10", None),
+        ] {
+            let error = parse(line).err().map(|error| error.to_string());
+            match (error, expected) {
+                (Some(error), Some(cause)) => assert!(error.contains(cause), "{line}: {error}"),
+                (error, _) => assert_eq!(error.as_deref(), expected, "{line}"),
+            }
+        }
     }
 
     #[test]
