@@ -6,6 +6,7 @@ tests:
   # Six days each, renewed every three; the last one is not.
   - interval: 1h
     input_series:
+      - {series: 'tidegate:manual{url="https://git.example.com/tidegate"}', values: '1x300'}
       - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x450'}
       - series: 'tidegate_certificate_not_before_timestamp_seconds{instance="a:9090",listener="mqtts",certificate="CN=x"}'
         values: '0x71 259200x71 518400x300'
@@ -41,6 +42,7 @@ tests:
                 certificate.
               page: http://a:9090/#listeners
               manual: docs/certificates.md#renewal
+              runbook_url: https://git.example.com/tidegate/docs/certificates.md#renewal
   # 90 days, renewed with 30 left, or not.
   - interval: 1h
     input_series:

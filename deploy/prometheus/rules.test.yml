@@ -15,6 +15,7 @@ tests:
   # Of three tiers, x leaves discovery, the static targets of y stop answering, and z replaces its only pod. Nobody brings x back.
   - interval: 15s
     input_series:
+      - {series: 'tidegate:manual{url="https://git.example.com/tidegate"}', values: '1x300'}
       - {series: 'up{job="tidegate",namespace="x",instance="a:9090"}', values: '1x8 stale'}
       - {series: 'up{job="tidegate",namespace="y",instance="b:9090"}', values: '1x8 0x40 1x260'}
       - {series: 'up{job="tidegate",namespace="y",instance="c:9090"}', values: '1x8 0x40 1x260'}
@@ -40,6 +41,7 @@ tests:
                 reach or find the instances: see its targets.
               page: "#instances"
               manual: docs/troubleshooting.md#failure-behaviour
+              runbook_url: https://git.example.com/tidegate/docs/troubleshooting.md#failure-behaviour
 
   # Tier x is down from minute 2 on. Tier y follows at minute 6, is back at minute 10, and leaves discovery at minute 14, as x does.
   - interval: 15s
@@ -61,6 +63,7 @@ tests:
   # A failed instance has left DNS, so it is no longer a target. The other tier is well, and one of its members has said goodbye.
   - interval: 15s
     input_series:
+      - {series: 'tidegate:manual{url="https://git.example.com/tidegate"}', values: '1x300'}
       - {series: 'up{job="tidegate",namespace="x",instance="a:9090"}', values: '1x40'}
       - {series: 'up{job="tidegate",namespace="x",instance="b:9090"}', values: '1x40'}
       - {series: 'tidegate_cluster_members{namespace="x",instance="a:9090",state="alive"}', values: '1x40'}
@@ -81,6 +84,7 @@ tests:
                 that the DNS name of the clients does not have its address, and run `tidegate reload --all`.
               page: http://a:9090/#instances
               manual: docs/troubleshooting.md#instances-and-configuration
+              runbook_url: https://git.example.com/tidegate/docs/troubleshooting.md#instances-and-configuration
     promql_expr_test:
       - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 8m
@@ -205,6 +209,7 @@ tests:
   # The clock of one instance is an hour off.
   - interval: 15s
     input_series:
+      - {series: 'tidegate:manual{url="https://git.example.com/tidegate"}', values: '1x300'}
       - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x60'}
       - {series: 'tidegate_cluster_clock_skew_seconds{instance="a:9090"}', values: '0.2x60'}
       - {series: 'tidegate_cluster_clock_skew_seconds{instance="b:9090"}', values: '-3600x60'}
@@ -220,6 +225,7 @@ tests:
                 restart.
               page: http://a:9090/#instances
               manual: docs/troubleshooting.md#instances-and-configuration
+              runbook_url: https://git.example.com/tidegate/docs/troubleshooting.md#instances-and-configuration
 
   # A broker fails a client a minute, which are all that it gets; its health checks succeed. Another one fails one of ten.
   - interval: 15s
@@ -305,6 +311,7 @@ tests:
   # sender has another key. b has had a refusal and a restart long ago, reloads well, and rejects a datagram a minute.
   - interval: 15s
     input_series:
+      - {series: 'tidegate:manual{url="https://git.example.com/tidegate"}', values: '1x300'}
       - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x100'}
       - {series: 'tidegate_reloads_total{job="tidegate",instance="a:9090",result="refused"}', values: '0x19 1x80'}
       - {series: 'tidegate_reloads_total{job="tidegate",instance="b:9090",result="refused"}', values: '3x100'}
@@ -329,6 +336,7 @@ tests:
               description: "The sender has other keys: compare cluster.keys_file on all instances."
               page: http://a:9090/#instances
               manual: docs/troubleshooting.md#instances-and-configuration
+              runbook_url: https://git.example.com/tidegate/docs/troubleshooting.md#instances-and-configuration
     promql_expr_test:
       - expr: 'ALERTS{alertname=~"Tidegate(Descriptors|ReloadRefused|GossipRestarted)",alertstate="firing"}'
         eval_time: 8m

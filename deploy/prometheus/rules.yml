@@ -2,7 +2,7 @@
 #
 # severity: critical wakes somebody, because clients get no broker, or soon will not. warning can wait until the morning.
 # summary names the cause, description says what to do. page is the section of the status page that shows it, on an instance that answers.
-# manual is a section of the documentation.
+# manual is a section of the documentation, and runbook_url a link to it once you have recorded tidegate:manual (docs/monitoring.md#alerts).
 #
 # The label namespace separates several tiers. An incident has one alert as far as possible: it counts instances instead of repeating itself
 # for each, and a cause silences its consequences. `scripts/testbed.sh incidents` plays incidents to these rules.
@@ -31,6 +31,7 @@ groups:
             or find the instances: see its targets.
           page: "#instances"
           manual: docs/troubleshooting.md#failure-behaviour
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#failure-behaviour{{ end }}'
 
       # A reboot takes less than two minutes.
       - alert: TidegateInstanceDown
@@ -46,6 +47,7 @@ groups:
             {{ with printf `up{job="tidegate",namespace=%q} == 1` $labels.namespace | query | sortByLabel "instance"
             }}http://{{ (first .).Labels.instance }}/#instances{{ end }}
           manual: docs/name.md#dns-round-robin
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/name.md#dns-round-robin{{ end }}'
 
       - alert: TidegateNoEndpoint
         # A half_open last resort answers no client. The second part: DNS has never returned a broker, so there is no endpoint state. With a
@@ -73,6 +75,7 @@ groups:
             {{ with printf `up{job="tidegate",namespace=%q} == 1` $labels.namespace | query | sortByLabel "instance"
             }}http://{{ (first .).Labels.instance }}/#brokers{{ end }}
           manual: docs/troubleshooting.md#many-clients-fail
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#many-clients-fail{{ end }}'
 
       - alert: TidegateConnectsFail
         # A share, so that the alert works for ten clients and for a thousand. At least three failures, so that a single client does not
@@ -108,6 +111,7 @@ groups:
             or add a broker.
           page: *brokers
           manual: docs/troubleshooting.md#failed-attempts
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#failed-attempts{{ end }}'
 
       - alert: TidegateInstanceFull
         expr: |
@@ -122,6 +126,7 @@ groups:
             The page names the limit that is reached: connections, or memory. Raise it, or add an instance.
           page: "http://{{ $labels.instance }}/#problems"
           manual: docs/operations.md#sizing
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/operations.md#sizing{{ end }}'
 
       - alert: TidegateClientsLost
         # For all causes that have no alert of their own, for example one between the clients and the tier. A storm is over sooner.
@@ -151,6 +156,7 @@ groups:
             {{ with printf `up{job="tidegate",namespace=%q} == 1` $labels.namespace | query | sortByLabel "instance"
             }}http://{{ (first .).Labels.instance }}/#timeline{{ end }}
           manual: docs/troubleshooting.md#many-clients-fail
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#many-clients-fail{{ end }}'
 
       - alert: TidegateCertificateExpires
         # Tools renew a certificate when a third of its lifetime is left. At a sixth, half of that time has passed without a renewal.
@@ -172,6 +178,7 @@ groups:
             {{ with printf `up{job="tidegate",namespace=%q} == 1` $labels.namespace | query | sortByLabel "instance"
             }}http://{{ (first .).Labels.instance }}/#listeners{{ end }}
           manual: docs/certificates.md#renewal
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/certificates.md#renewal{{ end }}'
 
       # Clients are served; some of them may have trouble.
 
@@ -200,6 +207,7 @@ groups:
             {{ with printf `up{job="tidegate",namespace=%q} == 1` $labels.namespace | query | sortByLabel "instance"
             }}http://{{ (first .).Labels.instance }}/#busiest{{ end }}
           manual: docs/troubleshooting.md#close-reasons
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#close-reasons{{ end }}'
 
       - alert: TidegateClientIdTaken
         # A conflict counts once a minute as long as it lasts.
@@ -211,6 +219,7 @@ groups:
           description: "The page and `tidegate events` name the id and both addresses. Give each client its own id."
           page: *busiest
           manual: docs/troubleshooting.md#one-client-fails
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#one-client-fails{{ end }}'
 
       - alert: TidegateSlowConsumers
         expr: |
@@ -224,6 +233,7 @@ groups:
             If the log names limits.memory, give the instance more memory, or send large messages to fewer clients at once.
           page: "http://{{ $labels.instance }}/#brokers"
           manual: docs/troubleshooting.md#close-reasons
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#close-reasons{{ end }}'
 
       # Brokers.
 
@@ -236,6 +246,7 @@ groups:
           description: "The page shows why each broker is out. Clients come back by themselves."
           page: *brokers
           manual: docs/clusters.md#standby-cluster
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/clusters.md#standby-cluster{{ end }}'
 
       - alert: TidegateBrokersSplit
         # Only with health.routing. The probe has waited three rounds already.
@@ -248,6 +259,7 @@ groups:
             Clients on one side miss the messages of the other. The page names the brokers. Repair their cluster.
           page: *brokers
           manual: docs/emqx.md#a-split-cluster
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/emqx.md#a-split-cluster{{ end }}'
 
       - alert: TidegateRoutingProbeRefused
         expr: count by (namespace, pool) (tidegate_pool_routing_probe_refused > 0)
@@ -259,6 +271,7 @@ groups:
             A split would go unnoticed, and a new broker that refuses the probe gets no clients. The page names the cause.
           page: *brokers
           manual: docs/emqx.md#a-split-cluster
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/emqx.md#a-split-cluster{{ end }}'
 
       - alert: TidegateEndpointOut
         # half_open is the trial between two ejections, or a broker that answers no client. Without any other broker, TidegateNoEndpoint
@@ -278,6 +291,7 @@ groups:
             (ejected) or get no answer (half_open) although the health checks succeed. If only some instances see it, check their network.
           page: *brokers
           manual: docs/troubleshooting.md#endpoint-states
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#endpoint-states{{ end }}'
 
       - alert: TidegateEndpointFails
         # A share, not a rate: in a small fleet, few clients fail per minute even if all fail. Brokers that are out of use are left to
@@ -302,6 +316,7 @@ groups:
             the broker is full, or proxy_protocol does not match its listener.
           page: *brokers
           manual: docs/troubleshooting.md#failed-attempts
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#failed-attempts{{ end }}'
 
       # Includes evacuations: an EMQX node stays evacuated after a restart.
       - alert: TidegateDrainForgotten
@@ -318,6 +333,7 @@ groups:
             {{ with printf `up{job="tidegate",namespace=%q} == 1` $labels.namespace | query | sortByLabel "instance"
             }}http://{{ (first .).Labels.instance }}/#orders{{ end }}
           manual: docs/operations.md#take-a-broker-out-of-service
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/operations.md#take-a-broker-out-of-service{{ end }}'
 
       - alert: TidegateSpread
         # Each instance knows the counts of the whole tier, so the maximum is enough. Small pools always differ by more than a tenth, hence
@@ -336,6 +352,7 @@ groups:
             `tidegate level` moves them, unless the pool's affinity or policy prevents that.
           page: *brokers
           manual: docs/operations.md#rebalance-the-brokers
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/operations.md#rebalance-the-brokers{{ end }}'
 
       - alert: TidegateDiscoveryStale
         expr: max by (namespace, pool) (tidegate_discovery_stale_seconds) > 300
@@ -347,6 +364,7 @@ groups:
             and the name in `discover`.
           page: *brokers
           manual: docs/troubleshooting.md#brokers
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#brokers{{ end }}'
 
       - alert: TidegateSourcePorts
         # Each local address can have as many connections to one broker as there are local ports, 28 thousand by default.
@@ -363,6 +381,7 @@ groups:
             Before Linux 6.8, only half of the ports count, because connects beyond that are slow.
           page: "http://{{ $labels.instance }}/#brokers"
           manual: docs/install.md#host-settings
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/install.md#host-settings{{ end }}'
 
       # Instances.
 
@@ -382,6 +401,7 @@ groups:
             the DNS name of the clients does not have its address, and run `tidegate reload --all`.
           page: *instances
           manual: docs/troubleshooting.md#instances-and-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       - alert: TidegateMemberMissing
         # No instance finds a member there. TidegateInstanceDown has the instances that are a target, and do not run.
@@ -396,6 +416,7 @@ groups:
             Start the instance. If it is gone for good, remove it from cluster.seeds and from the DNS name of the clients.
           page: *instances
           manual: docs/troubleshooting.md#instances-and-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       - alert: TidegateMembersDisagree
         # Each instance counts the others: n - 1 in a complete tier of n instances. Old processes are not counted.
@@ -416,6 +437,7 @@ groups:
             {{- else }}: {{ . }}.{{ end }}{{ end }}{{ else }} Allow UDP port 7946 between them, in both directions.{{ end }}
           page: *instances
           manual: docs/troubleshooting.md#instances-and-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       # Beside TidegateMembersDisagree if the sender is a target, too.
       - alert: TidegateGossipRejected
@@ -432,6 +454,7 @@ groups:
             {{- else }}Run `tidegate check --host`, and allow only the instances to reach UDP port 7946.{{ end }}
           page: "http://{{ $labels.instance }}/#instances"
           manual: docs/troubleshooting.md#instances-and-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       - alert: TidegateMemberIndirect
         expr: max by (namespace, instance) (tidegate_cluster_members{state="indirect"}) > 0
@@ -444,6 +467,7 @@ groups:
             between the two, and check cluster.advertise on the instance.
           page: "http://{{ $labels.instance }}/#instances"
           manual: docs/troubleshooting.md#instances-and-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       - alert: TidegateMemberUnlisted
         expr: max by (namespace) (tidegate_name_candidates{state=~"unreachable|other_zone|no_name_server"}) > 0
@@ -456,6 +480,7 @@ groups:
             name_server.addresses or name_server.zone, or give it [name_server].
           page: *instances
           manual: docs/name.md#built-in-dns-failover
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/name.md#built-in-dns-failover{{ end }}'
 
       - alert: TidegateClockSkew
         expr: max by (namespace) (abs(tidegate_cluster_clock_skew_seconds)) > 10
@@ -469,6 +494,7 @@ groups:
             after its next restart.
           page: *instances
           manual: docs/troubleshooting.md#instances-and-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       - alert: TidegateNameTaken
         expr: count by (namespace) (tidegate_cluster_name_taken > 0)
@@ -480,6 +506,7 @@ groups:
             The tier counts only the one that started later. Set instance.name on one of them. `tidegate events` has both addresses.
           page: *instances
           manual: docs/troubleshooting.md#instances-and-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       - alert: TidegateConfigurationDiffers
         # The old process of an upgrade takes no new clients, so its settings do not matter.
@@ -492,6 +519,7 @@ groups:
             So they balance by different rules. CONFIG on the page shows who differs. Reload the instances that have the old file.
           page: *instances
           manual: docs/troubleshooting.md#instances-and-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       # TidegateFileNotInForce follows if the file stays as it is. `tidegate reload --check` does not count.
       - alert: TidegateReloadRefused
@@ -504,6 +532,7 @@ groups:
             the last refusal.
           page: "http://{{ $labels.instance }}/#problems"
           manual: docs/operations.md#change-the-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/operations.md#change-the-configuration{{ end }}'
 
       - alert: TidegateFileNotInForce
         expr: count by (namespace) (tidegate_config_file_differs > 0)
@@ -516,6 +545,7 @@ groups:
             `tidegate reload` applies the file.
           page: *instances
           manual: docs/operations.md#change-the-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/operations.md#change-the-configuration{{ end }}'
 
       - alert: TidegateOrdersUnstored
         expr: count by (namespace) (tidegate_orders_unstored > 0)
@@ -528,6 +558,7 @@ groups:
             of instance.state_dir.
           page: *orders
           manual: docs/operations.md#runtime-overrides
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/operations.md#runtime-overrides{{ end }}'
 
       - alert: TidegateConnectionLimit
         # The limit is lower than what open files allow, unless limits.max_connections is set.
@@ -542,6 +573,7 @@ groups:
           description: "At the limit, new clients wait. Raise limits.max_connections and LimitNOFILE=, or add an instance."
           page: "http://{{ $labels.instance }}/#instances"
           manual: docs/operations.md#sizing
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/operations.md#sizing{{ end }}'
 
       # TidegateConnectionLimit follows.
       - alert: TidegateDescriptors
@@ -553,6 +585,7 @@ groups:
           description: "At the limit, new clients wait. Raise LimitNOFILE=, or add an instance."
           page: "http://{{ $labels.instance }}/#instances"
           manual: docs/install.md#host-settings
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/install.md#host-settings{{ end }}'
 
       - alert: TidegateMemoryLimit
         expr: |
@@ -564,6 +597,7 @@ groups:
           description: "At limits.memory, new clients are refused. Give the instance more memory, or add an instance."
           page: "http://{{ $labels.instance }}/#instances"
           manual: docs/storms-and-bans.md#memory
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/storms-and-bans.md#memory{{ end }}'
 
       - alert: TidegateInternalError
         expr: |
@@ -577,6 +611,7 @@ groups:
             It goes on. Please send the file that `tidegate report` writes to the makers of tidegate; it has the lines of the log.
           page: "http://{{ $labels.instance }}/#timeline"
           manual: docs/troubleshooting.md#close-reasons
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#close-reasons{{ end }}'
 
       # Beside TidegateInternalError.
       - alert: TidegateGossipRestarted
@@ -587,6 +622,7 @@ groups:
           description: "Clients and balancing are not affected. This is a fault in tidegate: please report it with `tidegate report`."
           page: "http://{{ $labels.instance }}/#timeline"
           manual: docs/troubleshooting.md#instances-and-configuration
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       # Certificates and address lists.
 
@@ -608,6 +644,7 @@ groups:
             from the new one, remove the old CA.
           page: *listeners
           manual: docs/certificates.md#client-certificates-mtls
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/certificates.md#client-certificates-mtls{{ end }}'
 
       - alert: TidegateRevocationListOutdated
         expr: min by (namespace, listener) (tidegate_crl_expiry_timestamp_seconds) - time() < 0
@@ -620,6 +657,7 @@ groups:
             Fetch a new list; tidegate reads it without a reload.
           page: *listeners
           manual: docs/access-control.md#revocation
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/access-control.md#revocation{{ end }}'
 
       - alert: TidegateAddressListRefused
         expr: count by (namespace, listener) (tidegate_address_lists_refused > 0)
@@ -631,6 +669,7 @@ groups:
             The former list stays in force, but reloads are refused, and the instance could not start again. `tidegate check` names the lines.
           page: *listeners
           manual: docs/access-control.md#allow-and-deny-lists
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/access-control.md#allow-and-deny-lists{{ end }}'
 
       - alert: TidegateCertificateFilesRefused
         expr: count by (namespace, listener) (tidegate_certificate_files_refused > 0)
@@ -642,3 +681,4 @@ groups:
             The former certificates stay in use until they expire. `tidegate reload --check` names the file and the error.
           page: *listeners
           manual: docs/certificates.md#renewal
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/certificates.md#renewal{{ end }}'

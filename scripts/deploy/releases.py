@@ -269,6 +269,10 @@ def monitoring() -> Iterator[str]:
     objects = render({"prometheusRule": {"enabled": True}, "dashboard": {"enabled": True}})
     if objects["PrometheusRule/tidegate"]["spec"] != yaml.safe_load((ROOT / "deploy/prometheus/rules.yml").read_text()):
         yield "the PrometheusRule differs from deploy/prometheus/rules.yml"
+    linked = render({"prometheusRule": {"enabled": True, "manualUrl": "https://git.example.com/tidegate/"}})
+    rule = {"record": "tidegate:manual", "expr": "vector(1)", "labels": {"url": "https://git.example.com/tidegate"}}
+    if linked["PrometheusRule/tidegate"]["spec"]["groups"][-1]["rules"] != [rule]:
+        yield "prometheusRule.manualUrl does not record tidegate:manual"
     if objects["ConfigMap/tidegate-dashboard"]["data"]["tidegate.json"] != (ROOT / "deploy/grafana/tidegate.json").read_text():
         yield "the dashboard differs from deploy/grafana/tidegate.json"
 

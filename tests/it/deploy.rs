@@ -214,6 +214,10 @@ fn each_alert_uses_what_exists_and_says_what_to_do() {
         if file.is_empty() || !headings(&read(file)).contains(section) {
             miss(&format!("{file} has no section {section:?}"));
         }
+        let runbook = annotation(rule, &anchors, "runbook_url").unwrap_or_default();
+        if !runbook.contains(&format!("}}}}/{file}#{section}{{{{")) {
+            miss("has no runbook_url for the same section");
+        }
         if !manual.contains(&format!("`{alert}`")) {
             miss("is not in docs/monitoring.md");
         }

@@ -156,6 +156,8 @@ serviceMonitor:
 prometheusRule:
   enabled: false
   labels: {}
+  # The URL under which your copy of tidegate's repository shows the directory docs. The alerts then have a runbook_url.
+  manualUrl: ""
 # A ConfigMap with the dashboard, for Grafana's sidecar.
 dashboard:
   enabled: false

@@ -70,7 +70,12 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- .Files.Get "files/rules.yml" | fromYaml | toYaml | nindent 2 }}
+  {{- $groups := (.Files.Get "files/rules.yml" | fromYaml).groups }}
+  {{- with .Values.prometheusRule.manualUrl }}
+  {{- $rule := dict "record" "tidegate:manual" "expr" "vector(1)" "labels" (dict "url" (trimSuffix "/" .)) }}
+  {{- $groups = append $groups (dict "name" "tidegate-manual" "rules" (list $rule)) }}
+  {{- end }}
+  {{- dict "groups" $groups | toYaml | nindent 2 }}
 {{- end }}
 {{- if (.Values.dashboard).enabled }}
 ---
