@@ -62,6 +62,7 @@ class Lab:
             "A device was offline": self._log_as_json_and_kick,
             "An instance is lost": self._crash_instance,
             "An instance does not start": self._write_typo,
+            "One file for all hosts": self._write_shared_file,
         }
 
     @contextlib.asynccontextmanager
@@ -179,6 +180,9 @@ class Lab:
 
     async def _write_typo(self, _: Section) -> None:
         self._file("typo").write_text(self._file("lb-1").read_text().replace("\nendpoints", "\nendpionts"))
+
+    async def _write_shared_file(self, section: Section) -> None:
+        (self._folder / "tidegate.toml").write_text(section.blocks["toml"])
 
     async def _crash_broker(self, _: Section) -> None:
         # The second job is the old process of the upgrade. A reader comes here after it has ended.
