@@ -1,10 +1,11 @@
-"""Plays each finding of the search with the last release. One that passes there is a regression."""
+"""Plays each finding of the search with the last release. One that passes there, or harms clients less, is a regression."""
 
 import os
 import re
 import subprocess
 from collections import Counter
 
+from . import measures
 from .record import Record, State
 
 # These commands play a test in Rust that has failed without naming a seed.
@@ -13,7 +14,7 @@ WHOLE_TESTS = {
     "properties": "PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 PROPTEST_RNG_SEED={seed} "
     "cargo test --locked --no-default-features --workspace --lib --test closed -- --exact {test}",
 }
-REGRESSION, OLD, NO_RESULT = "regression", "old fault", "no result"
+REGRESSION, OLD, BALANCE, NO_RESULT = "regression", "old fault", "balance", "no result"
 
 
 def findings(section: str, log: str) -> list[str]:
@@ -36,12 +37,15 @@ def kept_sections(record: Record) -> list[str]:
     return [section for section in record.with_state(State.FAILED) if has_all_findings(record, section)]
 
 
-def replay(command: str, record: Record) -> str:
-    """The testbed of this commit takes the release's binary. A test in Rust runs in the release's source."""
+def replay(command: str, record: Record) -> tuple[str, str]:
+    """Returns a verdict by whether the last release fails at all, and the output.
+
+    The testbed of this commit takes the release's binary. A test in Rust runs in the release's source.
+    """
     is_testbed = command.startswith("scripts/testbed.sh ")
     built = subprocess.check_output(["scripts/package/build-released.sh", *([] if is_testbed else ["--source"])], text=True).strip()
     if not built:
-        return NO_RESULT
+        return NO_RESULT, ""
     place = [f"TIDEGATE={built}"] if is_testbed else [f"--chdir={built}", "CARGO_TARGET_DIR=target"]
     done = subprocess.run(
         ["env", *place, *command.split()], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace", check=False
@@ -49,21 +53,38 @@ def replay(command: str, record: Record) -> str:
     record.next_log("replay").write_text(f"{command}\n{done.stdout}")
     # The exit code is not enough, because the release may lack the test, or fail to build.
     verdict, proof = (OLD, r"test result: FAILED|passed; failed: ") if done.returncode else (REGRESSION, r"[1-9]\d* passed")
-    return verdict if re.search(proof, done.stdout) and "no result:" not in done.stdout else NO_RESULT
+    has_result = re.search(proof, done.stdout) and "no result:" not in done.stdout
+    return verdict if has_result else NO_RESULT, done.stdout
+
+
+def judge_finding(command: str, log: str, record: Record) -> tuple[str, list[str]]:
+    """Returns the verdict, and the measures that have grown."""
+    faults = measures.faults(command, log)
+    if faults and faults.keys() <= measures.BALANCE:
+        return BALANCE, []
+    verdict, output = replay(command, record)
+    # A whole test may stop at its first failure, and the release may fail it at another seed.
+    if verdict == OLD and f"to replay: {command}" not in log:
+        return NO_RESULT, []
+    if faults is None or verdict == NO_RESULT:
+        return verdict, []
+    released = measures.faults(command, output) or {}
+    # Both fail, but one has printed no figures.
+    if verdict == OLD and not (faults and released):
+        return NO_RESULT, []
+    grown = measures.growth(faults, released)
+    return REGRESSION if grown else verdict, grown
 
 
 def judge(record: Record) -> bool:
-    """Prints the findings and their sum. Returns whether the last release has all of them, too."""
-    counts = Counter({REGRESSION: 0, OLD: 0, NO_RESULT: len(record.with_state(State.NOT_RUN))})
+    """Prints the findings and their sum. Returns whether each is an old fault, or only one of balance."""
+    counts = Counter({REGRESSION: 0, OLD: 0, BALANCE: 0, NO_RESULT: len(record.with_state(State.NOT_RUN))})
     for section in record.with_state(State.FAILED):
         log = record.latest_output(section)
         for command in findings(section, log):
-            verdict = replay(command, record)
-            # A whole test may stop at its first failure, and the release may fail it at another seed.
-            if verdict == OLD and f"to replay: {command}" not in log:
-                verdict = NO_RESULT
+            verdict, grown = judge_finding(command, log, record)
             counts[verdict] += 1
-            print(f"{verdict:<11} {command}")
+            print(f"{verdict:<11} {command}", *grown, sep="\n" + " " * 14)
         if not has_all_findings(record, section):
             counts[NO_RESULT] += 1
             print(f"{NO_RESULT:<11} {section} has a failure that no replay can excuse")

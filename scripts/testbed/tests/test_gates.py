@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from gates import findings, plan, runner
+from gates import findings, measures, plan, runner
 from gates.record import Record, Result, State
 
 ROOT = Path(__file__).parents[3]
@@ -138,7 +138,7 @@ async def test_no_section_in_real_time_begins_before_all_that_compute_have_ended
     assert sorted(ran()[: len(computing)]) == sorted(computing)
 
 
-def search_verdicts(capsys, section, log):
+def search_verdicts(capsys, section, log, released_output=""):
     """Returns whether the search passes, and what it prints. The last release passes seed 1, fails seed 2, and lacks the test of 3."""
     write_script("scripts/package/build-released.sh", 'if [ "$1" = --source ]; then echo "$PWD/old"; else echo old-binary; fi')
     write_script(
@@ -149,20 +149,64 @@ case $2 in 1) echo "1 of 1 passed" ;; 2) echo "0 of 1 passed; failed: 2"; exit 1
     write_script(
         "old/scripts/sim.sh",
         """case ${TIDEGATE_SIM_SEED-$TIDEGATE_SIM_FROM} in 1 | 7) echo "test result: ok. 1 passed" ;;
-2) echo "test result: FAILED. 0 passed"; exit 1 ;; *) echo "no test has that in its name"; exit 1 ;; esac""",
+2) cat output; echo "test result: FAILED. 0 passed"; exit 1 ;; *) echo "no test has that in its name"; exit 1 ;; esac""",
     )
+    Path("old/output").write_text(released_output)
     record, _ = gate(section)
     record.next_log(section).write_text(log)
     record.add(section, Result(State.FAILED))
     return findings.judge(record), capsys.readouterr().out.splitlines()
 
 
-@pytest.mark.parametrize("command", ["scripts/testbed.sh chains {}", "TIDEGATE_SIM_SEED={} scripts/sim.sh 1 no_conduct"])
+@pytest.mark.parametrize("command", ["scripts/testbed.sh chains {}", "TIDEGATE_SIM_SEED={} scripts/sim.sh 1 no_outage"])
 @pytest.mark.parametrize(("seed", "verdict"), [(1, "regression"), (2, "old fault"), (3, "no result")])
 def test_the_search_fails_unless_the_last_release_has_all_its_findings(capsys, command, seed, verdict):
     has_passed, lines = search_verdicts(capsys, "conduct", f"to replay: {command.format(seed)}\n")
     assert has_passed == (verdict == "old fault")
     assert lines[0] == f"{verdict:11} {command.format(seed)}" and f"{verdict} 1" in lines[1]
+
+
+def conduct_output(seed, **faults):
+    """As the simulation prints a seed that fails, beside another one whose number ends alike."""
+    figures = ", ".join(f'{measure}: "{value:.1f}, where 2.9 are allowed"' for measure, value in faults.items())
+    return f"""\
+test simulation::floor::no_conduct_of_brokers_is_worse_than_behind_plain_proxies ... seed {seed}: {{{figures}}}
+  Scenario {{ faulty: 1 }}
+seed 1{seed}: {{Wills: "900.0, where 0.0 are allowed"}}
+to replay: TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 no_conduct
+"""
+
+
+@pytest.mark.parametrize("measure", ["SecondsWaited", "NewcomersWaited", "DevicesOut", "ThrownOut", "Wills", "Logins"])
+@pytest.mark.parametrize(("now", "verdict"), [(5, "old fault"), (20, "old fault"), (22, "old fault"), (23, "regression")])
+def test_a_fault_that_the_last_release_has_too_may_not_grow(capsys, measure, now, verdict):
+    log, released = conduct_output(2, **{measure: now}, FinalSpread=18), conduct_output(2, **{measure: 20})
+    has_passed, lines = search_verdicts(capsys, "conduct", log, released)
+    assert has_passed == (verdict == "old fault") and lines[0].startswith(verdict)
+    assert [line.strip() for line in lines[1:-1]] == ([] if has_passed else [f"{measure} is 23, and was 20"])
+
+
+@pytest.mark.parametrize(("seed", "released"), [(1, {}), (2, {"FinalSpread": 18}), (2, {"Logins": 500})])
+def test_a_new_kind_of_harm_is_a_regression_whatever_else_the_last_release_fails(capsys, seed, released):
+    has_passed, lines = search_verdicts(capsys, "conduct", conduct_output(seed, ThrownOut=3, FinalSpread=3), conduct_output(2, **released))
+    assert not has_passed and lines[0].startswith("regression")
+    assert lines[1].strip() == "ThrownOut is 3, and was within its bound"
+
+
+def test_differences_of_balance_are_only_counted(capsys):
+    log = conduct_output(1, GreatestSpread=18, LastingSpread=18) + conduct_output(3, FinalSpread=3)
+    has_passed, lines = search_verdicts(capsys, "conduct", log)
+    assert has_passed and lines[-1].endswith("regression 0, old fault 0, balance 2, no result 0")
+
+
+@pytest.mark.parametrize(("seed", "now", "released"), [(2, {}, {"Wills": 3}), (2, {"Wills": 3}, {}), (3, {"Wills": 3}, {})])
+def test_without_the_figures_of_both_versions_there_is_no_result(capsys, seed, now, released):
+    has_passed, lines = search_verdicts(capsys, "conduct", conduct_output(seed, **now), conduct_output(2, **released))
+    assert not has_passed and lines[0].startswith("no result")
+
+
+def test_the_measures_of_balance_are_the_spreads_of_the_simulation():
+    assert set(found(r"check_spread\(Measure::(\w+)", "src/simulation/floor/comparison.rs")) == measures.BALANCE
 
 
 def test_a_failure_without_a_seed_is_not_hidden_by_an_old_fault(capsys):
@@ -171,7 +215,7 @@ def test_a_failure_without_a_seed_is_not_hidden_by_an_old_fault(capsys):
     assert not has_passed
     assert lines[1:] == [
         "regression  TIDEGATE_SIM_FROM=7 scripts/sim.sh 100 fuzz::random_faults",
-        "the search with SEED=7 has found: regression 1, old fault 1, no result 0",
+        "the search with SEED=7 has found: regression 1, old fault 1, balance 0, no result 0",
     ]
 
 
@@ -185,7 +229,7 @@ def test_a_test_that_names_no_seed_is_not_excused_by_the_last_release(capsys, mo
 def test_a_crash_is_not_hidden_by_an_old_fault(capsys, crash):
     log = f"to replay: TIDEGATE_SIM_SEED=2 scripts/sim.sh 1 a_flaw\n{crash}\n"
     has_passed, lines = search_verdicts(capsys, "seeds", log)
-    assert not has_passed and lines[-1].endswith("regression 0, old fault 1, no result 1")
+    assert not has_passed and lines[-1].endswith("regression 0, old fault 1, balance 0, no result 1")
 
 
 def test_a_search_whose_build_fails_has_no_result(capsys):
@@ -193,7 +237,7 @@ def test_a_search_whose_build_fails_has_no_result(capsys):
         False,
         [
             "no result   debug has a failure that no replay can excuse",
-            "the search with SEED=7 has found: regression 0, old fault 0, no result 1",
+            "the search with SEED=7 has found: regression 0, old fault 0, balance 0, no result 1",
         ],
     )
 
@@ -208,7 +252,7 @@ async def test_an_interrupted_repetition_does_not_replace_the_log_of_a_crash(cap
     record.next_log("conduct").write_text(f"{finding}\n")
 
     assert not findings.judge(record)
-    assert capsys.readouterr().out.endswith("old fault 1, no result 1\n")
+    assert capsys.readouterr().out.endswith("old fault 1, balance 0, no result 1\n")
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="git is missing; install it")
@@ -230,10 +274,10 @@ esac""",
     )
     Path(".gitignore").write_text("target\nran\nmended\n")
     subprocess.run("git init -q && git add . && git -c user.name=test -c user.email=test commit -qm test", shell=True, check=True)
-    assert run("--search").endswith("regression 0, old fault 2, no result 2\n")
+    assert run("--search").endswith("regression 0, old fault 2, balance 0, no result 2\n")
 
     Path("mended").touch()
-    assert run("--search").endswith("regression 0, old fault 1, no result 0\n")
+    assert run("--search").endswith("regression 0, old fault 1, balance 0, no result 0\n")
     assert ran() == ["helpers", "seeds"]
 
     # The release gate excuses no finding, so it tries again.
