@@ -6,6 +6,7 @@
     paho_device a device of a real client library, and the application at its broker
     traffic     the load during reloads and upgrades
     flood       a flood of connections, as a process of its own
+    sensors     clients that publish and close, as a process of their own
     probes      health checks, as a process of their own
     programs/   clients in other languages
 
