@@ -11,7 +11,7 @@ test_settings    guide 5, and the PROXY protocol with certificates
 test_moves       `empty`, `level`, shutdown and upgrade, with the defaults and with holds
 test_defaults    what holds would cost: the will of a deleted account, queued messages with QoS 0, durable sessions
 test_websocket   the last packets before a close frame
-test_starts      power cut and restarts, with right and wrong passwords
+test_starts      power cuts, restarts and stops, with right and wrong passwords
 test_faults      killed, frozen, split and unreachable nodes
 test_compose     both Compose files
 test_sides       the tolerances themselves, without a node

@@ -35,6 +35,8 @@ SESSION_EXPIRY_S = 3600
 MESSAGES_PER_S = 4
 # The codes of a CONNACK for "bad user name or password" and "not authorized", in MQTT 3.1.1 and 5.0.
 DENIALS = (4, 5, 0x86, 0x87)
+# A device whose login is accepted or denied later than this has waited in its balancer for a broker.
+LATE_S = 1.5
 ONLINE, OFFLINE = b"online", b"offline"
 
 # It logs each refused connection as an error.
@@ -108,9 +110,11 @@ class Device:
         self.is_connected = False
         self.connects = 0
         self.denials = 0
+        self.late_answers = 0
         self.lost_sessions = 0
         # On the monotonic clock.
         self.accepted_at = 0.0
+        self._attempted_at = 0.0
         self._number, self._habits = number, habits
         self._topic = f"news/{fleet}"
         self._reports = itertools.count()
@@ -123,6 +127,7 @@ class Device:
     async def run(self, before_return: Callable[["Device"], Awaitable[None]]) -> None:
         for target in self._targets:
             self.uses_tls = target.tls is not None
+            self._attempted_at = time.monotonic()
             with contextlib.suppress(OSError):
                 await (self._serve_gmqtt(target) if self._uses_gmqtt else self._serve_paho(target))
             was_connected, self.is_connected = self.is_connected, False
@@ -131,6 +136,8 @@ class Device:
                 await before_return(self)
 
     def _on_connack(self, client: paho.Client | gmqtt.Client, code: int, is_session_present: bool) -> None:
+        if code == 0 or code in DENIALS:
+            self.late_answers += time.monotonic() - self._attempted_at > LATE_S
         if code:
             self.denials += code in DENIALS
             return

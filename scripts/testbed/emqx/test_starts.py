@@ -1,62 +1,176 @@
-"""A node that starts may accept every password. No more devices with a wrong one may stay in behind tidegate than behind HAProxy.
+"""A node that starts or stops may accept every password, or deny the right one. Devices with both kinds keep trying meanwhile.
 
-Two counts are only printed, because they depend on the moment of a check: right passwords that were denied, and wrong ones that got in
-at all. A node that stops can let those in, too, but then closes them.
+A wrong password that gets in at a start stays in. One that gets in at a stop can publish until the node closes it.
+Single counts depend on the moment of a check, so they are only compared as sums of many rounds.
 """
 
 import asyncio
 import contextlib
+import time
+from collections import Counter
 
 import pytest
 
 from ..acceptance.bed import eventually
-from .nodes import control
+from ..emqx_node import API_PORT
+from ..stream import Target, Transport
+from .devices import Habits
+from .nodes import START_TIMEOUT_S, control
 from .sides import report
 
 WRONG_PASSWORDS = 8
+RIGHT_PASSWORDS = 24
+POWER_CUTS, STOPS, WAITS = 10, 20, 5
+# One node then refuses connections already, while the next is in the middle of its stop.
+STOPS_APART_S = 0.6
 
 
-@contextlib.asynccontextmanager
-async def with_wrong_passwords(sides, cluster, may_equal_haproxy=True):
-    wrong = {fleet: fleet.add(WRONG_PASSWORDS, "a-wrong-password") for fleet in (sides.ours, sides.theirs)}
+class Rounds:
+    """Counts devices, behind tidegate and behind HAProxy. A device counts once in each round."""
 
-    async def outcome(fleet):
-        counts = await fleet.counts()
-        assert counts.reconnects >= len(fleet.devices)
-        connected = {client["clientid"] for client in await cluster.clients(fleet.name)}
-        assert connected >= {device.id for device in fleet.devices}
-        got_in, stay = sum(device.connects > 0 for device in wrong[fleet]), sum(device.id in connected for device in wrong[fleet])
-        denied = sum(device.denials > 0 for device in fleet.devices)
-        return stay, f"of {WRONG_PASSWORDS} wrong passwords {got_in} got in and {stay} stay, {denied} right ones denied, {counts}"
+    def __init__(self, sides, cluster):
+        self._sides, self._cluster = sides, cluster
+        self._wrong = {fleet: fleet.add(WRONG_PASSWORDS, "a-wrong-password") for fleet in (sides.ours, sides.theirs)}
+        self._sums = {fleet: Counter() for fleet in self._wrong}
+        self.ours, self.theirs = self._sums.values()
 
-    await eventually(lambda: all(device.denials for devices in wrong.values() for device in devices))
-    yield
-    await cluster.until_formed()
-    await sides.tier.until_ready()
-    (ours, our_line), (theirs, their_line) = await sides.both(outcome)
-    report(our_line, their_line)
-    assert ours == 0 or (may_equal_haproxy and ours <= theirs < WRONG_PASSWORDS)
+    async def until_all_are_denied(self):
+        denials = {device: device.denials for devices in self._wrong.values() for device in devices}
+        await eventually(lambda: all(device.denials > before for device, before in denials.items()), within_s=START_TIMEOUT_S)
+
+    @contextlib.contextmanager
+    def counting(self, name, field, wrong):
+        """Counts the devices with a wrong or the right password whose field grows meanwhile."""
+        devices = {fleet: self._wrong[fleet] if wrong else fleet.devices for fleet in self._wrong}
+        before = {device: getattr(device, field) for some in devices.values() for device in some}
+        yield
+        for fleet, some in devices.items():
+            self._sums[fleet][name] += sum(getattr(device, field) > before[device] for device in some)
+
+    @contextlib.asynccontextmanager
+    async def start(self):
+        """The body starts the nodes. All devices with the right password have to get in again."""
+        began = time.monotonic()
+        with (
+            self.counting("wrong in at a start", "connects", wrong=True),
+            self.counting("right denied", "denials", wrong=False),
+            self.counting("right answered after a wait", "late_answers", wrong=False),
+        ):
+            yield
+            await self._cluster.until_formed()
+            await self._sides.tier.until_ready()
+            await self._sides.both(lambda fleet: fleet.until_served())
+        for fleet, wrong in self._wrong.items():
+            connected = {client["clientid"] for client in await self._cluster.clients(fleet.name)}
+            assert all(device.id in connected and device.accepted_at > began for device in fleet.devices)
+            staying = [device for device in wrong if device.id in connected]
+            self._sums[fleet]["wrong stay"] += len(staying)
+            # They have to try again in the next round.
+            for device in staying:
+                await self._cluster.api(f"clients/{device.id}", "DELETE")
+        print()
+        report(dict(self.ours), dict(self.theirs))
+
+    def assert_no_more(self, *names):
+        for name in names:
+            assert self.ours[name] <= self.theirs[name], name
 
 
-async def test_power_cut(sides, cluster):
-    async with with_wrong_passwords(sides, cluster, may_equal_haproxy=False):
+@pytest.fixture
+async def sides(cluster, new_sides):
+    return await new_sides(cluster, RIGHT_PASSWORDS, Habits(messages_per_s=1))
+
+
+@pytest.fixture
+async def rounds(sides, cluster):
+    return Rounds(sides, cluster)
+
+
+async def until_a_port_opens(nodes):
+    async def is_open():
+        streams = await asyncio.gather(*(Target(node.host).open() for node in nodes), return_exceptions=True)
+        opened = [stream for stream in streams if not isinstance(stream, OSError)]
+        for stream in opened:
+            stream.close()
+        return opened
+
+    await eventually(is_open, within_s=START_TIMEOUT_S)
+
+
+@pytest.mark.timeout(POWER_CUTS * START_TIMEOUT_S)
+async def test_power_cuts(sides, cluster, rounds):
+    """In every second round, the balancers start with the first MQTT port, so their first check meets a starting node."""
+    for number in range(POWER_CUTS):
+        await rounds.until_all_are_denied()
         await control("kill", cluster.nodes)
         sides.tier.kill()
         sides.haproxies.kill()
-        await asyncio.gather(control("start", cluster.nodes), sides.tier.start(), sides.haproxies.start())
-
-
-async def test_restart_of_the_cluster(sides, cluster):
-    async with with_wrong_passwords(sides, cluster):
-        await control("stop", cluster.nodes)
-        await control("start", cluster.nodes)
+        async with rounds.start():
+            await control("start", cluster.nodes)
+            if number % 2:
+                await until_a_port_opens(cluster.nodes)
+            await asyncio.gather(sides.tier.start(), sides.haproxies.start())
+    assert rounds.ours["wrong stay"] == 0
+    rounds.assert_no_more("right denied")
 
 
 @pytest.mark.cluster
-async def test_rolling_restart(sides, cluster):
-    async with with_wrong_passwords(sides, cluster):
+@pytest.mark.timeout(STOPS * START_TIMEOUT_S)
+async def test_restarts_of_nodes_that_stop_shortly_after_each_other(cluster, rounds):
+    async def stop(place, node):
+        await asyncio.sleep(place * STOPS_APART_S)
+        await control("stop", [node])
+
+    for _ in range(STOPS):
+        await rounds.until_all_are_denied()
+        with rounds.counting("wrong in at a stop", "connects", wrong=True):
+            await asyncio.gather(*(stop(place, node) for place, node in enumerate(cluster.nodes)))
+        async with rounds.start():
+            await control("start", cluster.nodes)
+    assert rounds.ours["wrong stay"] == 0
+    rounds.assert_no_more("right denied", "wrong in at a stop")
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(WAITS * 2 * START_TIMEOUT_S)
+async def test_clients_that_wait_for_a_starting_node(sides, cluster, rounds):
+    """A whole restart outlasts the wait for a broker. So the last node only goes out of reach when the others open their MQTT ports."""
+    last, *others = cluster.nodes
+    for _ in range(WAITS):
+        await rounds.until_all_are_denied()
+        await control("kill", others)
+        await sides.both(lambda fleet: fleet.until_served())
+        async with rounds.start():
+            await control("start", others)
+            await until_a_port_opens(others)
+            cut_at = time.monotonic()
+            async with last.filtering(f"tcp dport {{ {Transport.TCP.value}, {API_PORT} }} reject with tcp reset"):
+                devices = sides.ours.devices + sides.theirs.devices
+                await eventually(lambda: all(device.accepted_at > cut_at for device in devices), within_s=START_TIMEOUT_S)
+    assert rounds.ours["wrong stay"] == 0 < rounds.ours["right answered after a wait"]
+    rounds.assert_no_more("right denied")
+
+
+def assert_few_stay(rounds):
+    ours, theirs = rounds.ours["wrong stay"], rounds.theirs["wrong stay"]
+    assert ours == 0 or ours <= theirs < WRONG_PASSWORDS
+
+
+async def test_restart_of_the_cluster(cluster, rounds):
+    await rounds.until_all_are_denied()
+    await control("stop", cluster.nodes)
+    async with rounds.start():
+        await control("start", cluster.nodes)
+    assert_few_stay(rounds)
+
+
+@pytest.mark.cluster
+async def test_rolling_restart(sides, cluster, rounds):
+    await rounds.until_all_are_denied()
+    async with rounds.start():
         for node in cluster.nodes:
             await control("stop", [node])
             await control("start", [node])
             await cluster.until_formed()
             await sides.tier.until_state(node, "up")
+    assert_few_stay(rounds)
