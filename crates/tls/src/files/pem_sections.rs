@@ -6,9 +6,13 @@
 use super::report::FileReport;
 use tidegate_runtime::encoding;
 
-/// How a section begins. The dashes of a certificate or a list may be damaged, as by a word
-/// processor.
-const BEGINS: [&str; 3] = ["-----BEGIN", "BEGIN CERTIFICATE", "BEGIN X509 CRL"];
+const BEGIN: &str = "-----BEGIN";
+
+/// How a certificate or a list begins whose dashes are damaged, as by a word processor.
+const BARE_BEGINS: [&str; 2] = ["BEGIN CERTIFICATE", "BEGIN X509 CRL"];
+
+const BLANKS: [char; 3] = [' ', '\t', '\u{feff}'];
+const COMMENT_MARKS: [char; 2] = ['#', ';'];
 
 const END: &str = "-----END ";
 
@@ -32,15 +36,17 @@ pub(super) fn read(text: &str, file: &mut FileReport<'_>) -> Option<Vec<PemSecti
     let mut line = 1;
     for part in parts(text) {
         let first = encoding::lines(part).next().unwrap_or_default();
-        let is_comment = first.trim_start_matches([' ', '\t', '\u{feff}']).starts_with(['#', ';']);
-        // The library would return only the first of two sections.
-        if part.matches(END).count() > usize::from(is_begin(first))
-            || first.matches(BEGINS[0]).count() > 1
-        {
+        let ends = encoding::lines(part).filter(|line| !is_comment(line));
+        let ends: usize = ends.map(|line| line.matches(END).count()).sum();
+        // The library finds a BEGIN behind any text, and returns only the first of two sections.
+        let unmarked =
+            first.trim_start_matches(|c| BLANKS.contains(&c) || COMMENT_MARKS.contains(&c));
+        let has_own_line = is_begin(first) && unmarked.find(BEGIN).is_none_or(|at| at == 0);
+        if ends > usize::from(has_own_line) || first.matches(BEGIN).count() > 1 {
             return file
                 .mistake(Some(line), "a PEM section here or below lacks a BEGIN line of its own");
         }
-        if is_begin(first) && is_comment {
+        if is_begin(first) && is_comment(first) {
             file.warning(Some(line), "ignoring a section that is commented out");
         } else if is_begin(first) {
             let Some(section) = pem::parse(part).ok().filter(|one| !one.contents().is_empty())
@@ -72,7 +78,12 @@ fn parts(text: &str) -> Vec<&str> {
 }
 
 fn is_begin(line: &str) -> bool {
-    BEGINS.iter().any(|begin| line.contains(begin))
+    let words = line.trim_start_matches(|c: char| !c.is_ascii_alphanumeric());
+    line.contains(BEGIN) || BARE_BEGINS.iter().any(|begin| words.starts_with(begin))
+}
+
+fn is_comment(line: &str) -> bool {
+    line.trim_start_matches(BLANKS).starts_with(COMMENT_MARKS)
 }
 
 #[cfg(test)]
@@ -103,6 +114,7 @@ mod tests {
             both.replace('\n', " \t\n  "),
             format!("{A}\u{feff}{B}"),
             format!("{both}\n# -- BEGIN of nothing --\nsubject=CN = x--y\n"),
+            format!("{both}# -----END of file-----\nPaste from BEGIN CERTIFICATE on\n"),
         ] {
             assert_eq!(found(&text), (Some(vec![(1, 1), (4, 4)]), TlsReport::default()), "{text}");
         }
@@ -121,6 +133,8 @@ mod tests {
             A.replace("-----", "\u{2014}"),
             A.replace('\n', "\\n") + "\n",
             A.trim_end().to_owned() + A,
+            format!("//{A}"),
+            format!("# a comment without a line break{A}"),
             format!("{} {A}", A.replace('\n', " ")),
         ] {
             for text in [damaged.clone(), format!("{damaged}{B}"), format!("{B}{damaged}")] {
