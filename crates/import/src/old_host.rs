@@ -36,17 +36,16 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
 /// Adds a TODO for each broker with a name that only a container may be able to look up. Unlike
 /// those of [`report`], such a name fails on the old host, too.
 pub(crate) fn report_container_names(config: &mut DraftConfig<'_>) {
-    // A name server in the network answers all hosts alike.
+    // A name server in the network answers all hosts alike, unless it is a container engine's.
     let mut servers = config.resolver_in_use.iter().flat_map(|resolver| &resolver.servers);
-    if servers.any(|server| !is_local(&host_of(server))) {
-        return;
-    }
+    let has_name_server = servers.any(|server| !is_local(&host_of(server)));
     let listed = resolver::names_in_hosts_file(config.sources.files());
     for pool in config.pools.iter_mut().filter(|pool| !pool.is_commented_out) {
         let endpoints = pool.endpoints.iter().map(|endpoint| &endpoint.address);
         for address in endpoints.chain(&pool.names) {
             let host = host_of(address);
-            if is_container_name(&host) && !listed.contains(&host) {
+            let is_resolved = has_name_server && !host.contains('.') || listed.contains(&host);
+            if is_container_name(&host) && !is_resolved {
                 let text = "this name may be known only in the old proxy's container or by its search domain; write a name or address at which all instances reach the server. If `getent hosts` finds it on each of their hosts, leave it as it is";
                 pool.notes.todo(pool.pos, address, text);
             }
