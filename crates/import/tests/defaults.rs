@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 use std::io;
-use tidegate_import::{FileAccess, ImportOutput, import};
+use tidegate_import::{FileAccess, ImportOutput, ImportedTables, import};
 
 /// Files with their texts, and variables as `$NAME`.
 struct Folder<'a>(&'a [(&'a str, &'a str)]);
@@ -486,4 +486,56 @@ fn a_changed_method_is_explained_for_one_name_of_several_brokers() {
     let text = "listen m\n bind :1883\n balance roundrobin\n server-template e 3 emqx.test:1883\n";
     let result = convert(text).text;
     assert!(result.contains("roundrobin: HAProxy takes the servers in turn"), "{result}");
+}
+
+#[test]
+fn a_name_that_only_a_container_may_know_gets_a_todo() {
+    let by = |server| format!("a:1883 resolvers r\nresolvers r\n nameserver n {server}:53");
+    for (server, todos) in [
+        ("node1:1883", 1),
+        ("Node1.:1883", 1),
+        ("host.docker.internal:1883", 1),
+        ("emqx.mqtt.svc.cluster.local:1883", 1),
+        (&by("127.0.0.11"), 1),
+        (&by("10.0.0.53"), 0),
+        ("emqx1-cluster.emqx.io:1883", 0),
+        ("[2001:db8::1]:1883", 0),
+        // Whether these two work depends on the host.
+        ("listed:1883", 0),
+        ("localhost:1883", 0),
+    ] {
+        let text = format!("listen m\n bind :1883\n server a {server}\n");
+        let folder = Folder(&[("f", &text), ("/etc/hosts", "10.0.0.1 listed\n")]);
+        let mut tables = ImportedTables::read(&["f".to_owned()], &folder).unwrap();
+        tables.report_container_names();
+        assert_eq!(tables.output().todos, todos, "{server}");
+    }
+}
+
+#[test]
+fn a_listener_that_ends_tls_is_mqtt_if_another_one_of_its_brokers_is() {
+    let haproxy = |first: &str, second: &str, port: u16| {
+        format!(
+            "defaults\n timeout client 1m\nfrontend a\n bind :{first}\n default_backend one\n\
+             frontend b\n bind :{second}\n default_backend one\nbackend one\n server s 10.0.0.1:{port}\n"
+        )
+    };
+    let nginx = "stream { ssl_protocols TLSv1.3; upstream one { server 10.0.0.1:1884; }
+        server { listen 443 ssl; ssl_certificate a.pem; ssl_certificate_key a.pem; proxy_pass one; }
+        server { listen 1883; proxy_pass one; } }";
+    let tls = "8884 ssl crt a.pem";
+    for (text, unread) in [
+        (haproxy("1883", tls, 1884), 0),
+        (haproxy(tls, "1883", 1884), 0),
+        (nginx.to_owned(), 0),
+        // Without TLS here, its clients may speak TLS with the brokers.
+        (haproxy("1883", "8884", 1884), 1),
+        (haproxy("1885", tls, 1884), 2),
+        (haproxy("1883", tls, 1884).replace("10.0.0.1:1884", "10.0.0.1"), 1),
+    ] {
+        let result =
+            import(&["f".to_owned()], &Folder(&[("f", &text), ("a.pem", "")])).unwrap().text;
+        assert_eq!(result.matches("\nprotocol = \"tcp\"").count(), unread, "{text}\n{result}");
+        assert!(unread > 0 || !result.contains("\nidle_timeout"), "{result}");
+    }
 }
