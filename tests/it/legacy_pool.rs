@@ -52,7 +52,7 @@ async fn start(legacy: SocketAddr) -> (Rig, FakeBroker) {
 name = "old"
 bind = "127.0.0.1:0"
 pool = "brokers"
-tls = {{ cert = "server.crt", key = "server.key", legacy_pool = "legacy", legacy_brokers_enforce = true }}
+tls = {{ cert = "server.crt", key = "server.key", alpn = ["mqtt"], legacy_pool = "legacy", legacy_brokers_enforce = true }}
 mqtt.limits = {{ packet_bytes_max = "128B" }}
 [pools.legacy]
 endpoints = ["{legacy}"]
