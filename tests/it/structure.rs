@@ -17,7 +17,7 @@ const SOURCES: [&str; 7] = [
 
 /// The top modules of the crates that have layers of their own, from the top down. A module imports
 /// only those on lower lines.
-const LAYERS: [&[&str]; 12] = [
+const LAYERS: [&[&str]; 13] = [
     &["cli"],
     &["app"],
     &["process"],
@@ -30,6 +30,7 @@ const LAYERS: [&[&str]; 12] = [
     &["relay"],
     &["goodbye", "reactor"],
     &["pool", "discovery", "health"],
+    &["api_checks"],
 ];
 
 /// Parts of a folder that import each other, because together they implement one type or one

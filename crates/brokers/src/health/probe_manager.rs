@@ -8,7 +8,7 @@ use super::checker::Checker;
 use super::pace::ProbePace;
 use super::prober::{NetworkProber, Prober, VirtualProber};
 use super::stats::ProbeStats;
-use crate::pool::{ApiChecks, ApiQuestions};
+use crate::api_checks::{ApiChecks, ApiQuestions};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tidegate_runtime::dual_stack::DualStack;

@@ -4,7 +4,7 @@ use super::dial::{self, ConnectOptions, ProbeDeadline};
 use super::http::HttpProbe;
 use super::outcome::{ProbeError, ProbeOutcome};
 use super::{MqttLogin, Probe, Settings, addresses, http, mqtt, tcp};
-use crate::pool::API_CHECK_TIMEOUT;
+use crate::api_checks::API_CHECK_TIMEOUT;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::fmt;

@@ -10,8 +10,9 @@ use super::source_limiter::SourceLimiter;
 use super::sources::{Lease, PortsUsedUp, SourceAddresses};
 use super::turns::Turns;
 use super::{
-    ApiChecks, ClientIdConflicts, Fallback, Line, PickContext, PickReason, Settings, Slot, Zones,
+    ClientIdConflicts, ClientLine, Fallback, PickContext, PickReason, Settings, Slot, Zones,
 };
+use crate::api_checks::ApiChecks;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +82,7 @@ pub struct Pool {
     handshakes: Intake,
     source_limiter: Arc<SourceLimiter>,
     /// Keeps the connections of one client id in order.
-    pub line: Arc<Line>,
+    pub line: Arc<ClientLine>,
     /// What clients have asked the probes.
     pub api_checks: Arc<ApiChecks>,
     /// The brokers that have lost their clients and left DNS.

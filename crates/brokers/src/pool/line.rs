@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The connections of one pool that have published and closed, and have no broker yet.
 #[derive(Debug, Default)]
-pub struct Line {
+pub struct ClientLine {
     order: Mutex<ArrivalOrder<CancellationToken>>,
     /// Spares the usual client the lock.
     is_any: AtomicBool,
@@ -19,11 +19,11 @@ pub struct Line {
 /// Holds up the later connections of its client id until it is dropped.
 #[derive(Debug)]
 pub struct Place {
-    line: Arc<Line>,
+    line: Arc<ClientLine>,
     rank: Rank,
 }
 
-impl Line {
+impl ClientLine {
     /// Whether any connection holds up others.
     pub fn is_any(&self) -> bool {
         self.is_any.load(Relaxed)

@@ -7,11 +7,10 @@
 //! `tidegate_tier::health::pool_state`.
 //!
 //! Reading order: `settings`, `handle`, `picking`, `slot`, `claims` and `turns` (one connection),
-//! `actor`, `intake` and `source_limiter` (limits), `line`, `api_checks` and `fallback` (outages),
+//! `actor`, `intake` and `source_limiter` (limits), `line` and `fallback` (outages),
 //! `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`, `collector`.
 
 mod actor;
-mod api_checks;
 mod claims;
 pub mod client_id_conflicts;
 mod collector;
@@ -32,8 +31,6 @@ mod tests;
 mod turns;
 mod zones;
 
-pub use api_checks::ApiChecks;
-pub(crate) use api_checks::{API_CHECK_TIMEOUT, ApiQuestions};
 pub use client_id_conflicts::ClientIdConflicts;
 pub use collector::PoolCollector;
 pub use comparison::Comparison;
@@ -41,7 +38,7 @@ pub use fallback::{Fallback, FallbackSettings};
 pub use handle::Pool;
 pub use intake::Overloaded;
 pub use late_answers::LateAnswer;
-pub use line::{Line, Place};
+pub use line::{ClientLine, Place};
 pub use picking::PickError;
 pub use report::{EndpointReport, comparable};
 pub use settings::{

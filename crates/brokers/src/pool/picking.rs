@@ -10,6 +10,7 @@ use tidegate_tier::balance::{PickRefusal, Turn, WAIT_MAX};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::routing::RoutingStanding;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
+use tidegate_tier::members::peer::ReportedHealth;
 
 /// How long a client waits when nothing is eligible, because a first probe may be about to succeed.
 /// Then it takes a last resort.
@@ -238,6 +239,22 @@ impl Pool {
     pub async fn outage_over(&self) {
         // The pool has the sender, so the channel stays open.
         let _open = self.outage.subscribe().wait_for(Option::is_none).await.is_ok();
+    }
+
+    /// Whether the broker's API has closed since the HTTP check last used it. `false` with other
+    /// checks, and for a last resort whose API has long been closed. Cancel-safe. `sleep` is the
+    /// caller's timer.
+    pub async fn has_api_closed<S: Future<Output = ()>>(
+        &self,
+        endpoint: EndpointId,
+        sleep: impl FnOnce(Duration) -> S,
+    ) -> bool {
+        let check = self.settings_tx.borrow().thresholds.api_check;
+        let has_api = check.is_some_and(|check| ![0, endpoint.addr().port()].contains(&check.port));
+        let health = self.snapshot.borrow().endpoint(endpoint).map(|view| view.reported_health);
+        has_api
+            && health != Some(ReportedHealth::PortOnly)
+            && self.api_checks.ask(endpoint, sleep).await
     }
 
     /// How long a broker may take to restart before its clients go to a backup. Computed by

@@ -2,7 +2,7 @@
 //! search for a broker and its steps towards the holds.
 
 use super::buffered::BufferCharge;
-use super::connect::arrival::Arrival;
+use super::connect::arrival::ClientArrival;
 use super::connect::comeback::ComebackState;
 use super::connect::dialer::{BrokerVerdict, ClientEnd, Dialer, FoundBroker};
 use super::connect::pending_client::route_key;
@@ -133,7 +133,7 @@ impl SocketlessConnection {
         dialer: &D,
         client_end: impl Future<Output = ClientEnd> + Clone,
     ) -> Option<(Slot, D::Link)> {
-        let arrival = Arrival::now(&pools[0].pool);
+        let arrival = ClientArrival::now(&pools[0].pool);
         for (index, SocketlessPool { pool, origin }) in pools.iter().enumerate() {
             if !pool.fallback().accepts_client() && pool.fallback().takes_over() {
                 continue;

@@ -3,16 +3,16 @@
 
 use parking_lot::Mutex;
 use std::sync::Arc;
-use tidegate_brokers::pool::{Line, Place, Pool};
+use tidegate_brokers::pool::{ClientLine, Place, Pool};
 use tidegate_tier::event::ClientKey;
 use tidegate_tier::joining::client::ClientState;
 use tidegate_tier::joining::order::Rank;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) struct Arrival {
+pub(crate) struct ClientArrival {
     pub(super) at: Instant,
-    line: Arc<Line>,
+    line: Arc<ClientLine>,
     /// Never contended: only the client's own task uses it.
     standing: Mutex<Standing>,
 }
@@ -26,7 +26,7 @@ enum Standing {
     Aside,
 }
 
-impl Arrival {
+impl ClientArrival {
     /// `pool` is the one that the listener and its rules have chosen. Equal client ids in other
     /// pools may be those of other tenants.
     pub(crate) fn now(pool: &Pool) -> Self {
@@ -67,7 +67,7 @@ impl Arrival {
         }
     }
 
-    /// See [`Line::predecessor`].
+    /// See [`ClientLine::predecessor`].
     pub(super) fn predecessor(
         &self,
         key: impl FnOnce() -> Option<ClientKey>,

@@ -1,6 +1,6 @@
 //! Joins a client to a broker. The client gets one CONNACK, however many brokers were tried.
 
-use super::arrival::Arrival;
+use super::arrival::ClientArrival;
 use super::comeback::ComebackState;
 use super::dialer::{BrokerAnswer, BrokerVerdict, ClientEnd, FoundBroker, KeepAlive};
 use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
@@ -36,7 +36,7 @@ pub(crate) async fn join(
     client: &mut PendingClient,
     guard: &mut ConnectionGuard,
     comeback: &ComebackState,
-    arrival: &Arrival,
+    arrival: &ClientArrival,
 ) -> Result<JoinedBroker, JoinRefusal> {
     let started = Instant::now();
     let context = Arc::clone(&guard.context);
@@ -133,7 +133,7 @@ async fn read_until_end(
 async fn watch_for_end(
     stream: &Stream,
     guard: &mut ConnectionGuard,
-    arrival: &Arrival,
+    arrival: &ClientArrival,
 ) -> ClientEnd {
     let connection = Arc::clone(&guard.connection);
     let mut timer = pin!(connection.waker.sleep_until(arrival.at + LAST_ATTEMPT_AFTER));

@@ -1,6 +1,6 @@
 //! A client that looks for a broker of one pool, and what happens if it closes meanwhile.
 
-use super::arrival::Arrival;
+use super::arrival::ClientArrival;
 use super::comeback::ComebackState;
 use super::dialer::{ClientEnd, Dialer};
 use crate::goodbye::Goodbyes;
@@ -25,7 +25,7 @@ pub(crate) struct SearchingClient<'a, D> {
     pub(crate) origin: &'a Arc<ConnectionOrigin>,
     pub(crate) goodbyes: &'a Goodbyes,
     pub(crate) comeback: &'a ComebackState,
-    pub(crate) arrival: &'a Arrival,
+    pub(crate) arrival: &'a ClientArrival,
     pub(crate) pool: &'a Arc<Pool>,
     pub(crate) settings: &'a PoolSettings,
     pub(crate) has_fallback: bool,
@@ -52,7 +52,7 @@ pub(crate) struct SearchState {
 }
 
 impl SearchState {
-    pub(crate) fn after(arrival: &Arrival) -> Self {
+    pub(crate) fn after(arrival: &ClientArrival) -> Self {
         Self { client: arrival.client(), ..Self::default() }
     }
 }

@@ -7,13 +7,11 @@
 //! Workers ask, and the pool's probes connect on the control thread. A check serves all clients
 //! that have asked before it began, so that a storm does not flood the API.
 
-use super::Pool;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tidegate_runtime::timers;
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::members::peer::ReportedHealth;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -63,23 +61,5 @@ impl ApiChecks {
             () = sleep(API_CHECK_TIMEOUT) => {}
         }
         *answer.borrow()
-    }
-}
-
-impl Pool {
-    /// Whether the broker's API has closed since the HTTP check last used it. `false` with other
-    /// checks, and for a last resort whose API has long been closed. Cancel-safe. `sleep` is the
-    /// caller's timer.
-    pub async fn has_api_closed<S: Future<Output = ()>>(
-        &self,
-        endpoint: EndpointId,
-        sleep: impl FnOnce(Duration) -> S,
-    ) -> bool {
-        let check = self.settings_tx.borrow().thresholds.api_check;
-        let has_api = check.is_some_and(|check| ![0, endpoint.addr().port()].contains(&check.port));
-        let health = self.snapshot.borrow().endpoint(endpoint).map(|view| view.reported_health);
-        has_api
-            && health != Some(ReportedHealth::PortOnly)
-            && self.api_checks.ask(endpoint, sleep).await
     }
 }
