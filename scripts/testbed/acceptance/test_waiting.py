@@ -16,7 +16,6 @@ import pytest
 from .. import mqtt, resources
 from ..connection import Connection
 from ..crowd import Crowd
-from ..experiments.ports import cpu_us
 from ..loadgen import Loadgen
 from ..mqtt import Connect, Message
 from ..process import run, until
@@ -188,9 +187,9 @@ async def test_waiting_clients_cost_no_cpu_time(bed):
     async def cpu_us_in_3_seconds():
         # The last clients are still being read or closed.
         await asyncio.sleep(2)
-        before_us = cpu_us(lb.process)
+        before_us = lb.process.cpu_us()
         await asyncio.sleep(3)
-        return cpu_us(lb.process) - before_us
+        return lb.process.cpu_us() - before_us
 
     waiting_us = await cpu_us_in_3_seconds()
     assert answers(clients) == {"waits": WAITING}
