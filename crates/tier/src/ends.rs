@@ -235,7 +235,7 @@ mod tests {
         let count = known.len() as u64;
         assert!(count >= 2 * PLACES, "{count}");
         assert_eq!(known, (1000 - count..1000).rev().collect::<Vec<_>>());
-        let since = fixture.now - Duration::from_secs(count);
+        let since = fixture.now.checked_sub(Duration::from_secs(count)).unwrap();
         assert_eq!(fixture.memory.reach(), EndReach { since, frequent_since: since });
     }
 

@@ -109,7 +109,7 @@ impl OrderFile {
     /// Reads the orders stored by earlier runs of this instance, and by other members that used
     /// this folder.
     pub(crate) fn read(&self) -> (SavedOrders, Vec<UnreadableFile>) {
-        let entries = self.cluster.as_ref().and(self.path.parent()).map(std::fs::read_dir);
+        let entries = self.path.parent().filter(|_| self.cluster.is_some()).map(std::fs::read_dir);
         let entries = entries.into_iter().flatten().flatten().flatten();
         let others = entries.map(|entry| entry.path());
         let others =

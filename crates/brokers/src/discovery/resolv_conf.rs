@@ -30,7 +30,7 @@ impl ResolvConf {
             match Name::from_str_relaxed(domain) {
                 Ok(name) => search.push(name.to_ascii()),
                 Err(error) => {
-                    warnings.push(format!("search domain {domain:?} is no name: {error}"))
+                    warnings.push(format!("search domain {domain:?} is no name: {error}"));
                 }
             }
         }
