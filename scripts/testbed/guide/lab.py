@@ -6,6 +6,7 @@ import itertools
 import json
 import re
 import ssl
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
@@ -35,6 +36,7 @@ class Lab:
             self._brokers[host] = Broker([host], folder, [f"password_file {folder}/passwords", *bridge])
         self._devices: list[asyncio.Task[None]] = []
         self._connected: set[int] = set()
+        self._logins: Counter[int] = Counter()
         self._stolen: Process | None = None
         self._with_open_listeners: dict[Path, str] = {}
         # What has happened before the first command of a section, by its heading.
@@ -102,6 +104,7 @@ class Lab:
             with contextlib.suppress(OSError):
                 connection = await Connection.open(await target.open(), fields)
                 self._connected.add(number)
+                self._logins[number] += 1
                 async for _ in connection.messages():
                     pass
                 self._connected.remove(number)
@@ -203,7 +206,12 @@ class Lab:
 
     async def _log_as_json_and_kick(self, section: Section) -> None:
         self._edit_all(r"^\[log\]\n.*\n", section.blocks["toml"])
-        await self._shell.output_of("tidegate reload --all && tidegate kick meter-9")
+        # A connection keeps the level of the access log with which it began.
+        await self._shell.output_of("tidegate reload --all")
+        logins = self._logins[9]
+        await self._shell.output_of("tidegate kick meter-9")
+        await until(lambda: self._logins[9] > logins, SETUP_TIMEOUT_S)
+        await self._shell.output_of("tidegate kick meter-9")
 
     async def _crash_instance(self, _: Section) -> None:
         await self._shell.run("{ kill -KILL %?lb-3; wait %?lb-3; } 2> /dev/null")
