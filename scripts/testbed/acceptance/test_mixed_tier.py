@@ -154,27 +154,34 @@ async def test_websockets_stay_intact_through_takeovers_in_the_middle_of_a_packe
     for version, cut in itertools.product((Version.V3_1_1, Version.V5), (1, 2, 3, 100)):
         packet = publish(version, Message("a", b"x" * 200), 0)
         played.append((*await open_played(accepted, version), version, packet, cut))
-    for next_binary in (binary(), released, binary()):
+    for running, following in itertools.pairwise((released, binary(), binary(), released, binary())):
+        # The release ends a message where its read ends. This build keeps one message open for the packet.
+        is_split = running == released
         for client, broker, _, packet, cut in played:
             for sender, receiver in ((client, broker), (broker, client)):
                 sender.write(packet[:cut])
-                assert await receiver.read(cut) == packet[:cut]
+                if is_split:
+                    assert await receiver.read(cut) == packet[:cut]
         old = lb.process
-        await start(lb, next_binary)
-        await old.ended()
+        await start(lb, following)
+        if is_split:
+            await old.ended()
 
         for client, broker, version, packet, cut in played:
-            client.write(rest := packet[cut:] + packet)
-            assert await broker.read(len(rest)) == rest
-            broker.write(rest)
-            if version == Version.V5:
-                assert await client.read_frame() == packet[cut:]
+            client.write(packet[cut:] + packet)
+            unread = packet[cut:] if is_split else packet
+            assert await broker.read(len(unread + packet)) == unread + packet
+            broker.write(packet[cut:] + packet)
+            if following != released and (version == Version.V5 or not is_split):
+                assert await client.read_frame() == unread
                 assert await client.read_frame() == packet
             else:
-                assert await client.read(len(rest)) == rest
+                assert await client.read(len(unread + packet)) == unread + packet
             broker.write(packet * 3)
             for _ in range(3):
                 assert await client.read_frame() == packet
+        # A connection inside an open message can move to the release only when that has ended.
+        await old.ended()
 
 
 INSTANCES = 3

@@ -109,8 +109,8 @@ class Reader:
         """Returns a command or a configuration with the edits that the README asks for if the broker is not EMQX."""
         if self._has_emqx:
             return text
-        (check,) = re.findall(r'replace the line marked "for EMQX" with `(.*?)`', section(DISCOVERY))
-        return re.sub(r".* # for EMQX: .*\n", f"{check}\n", text).replace(" --emqx", "")
+        assert 'delete the line marked "for EMQX"' in section(DISCOVERY)
+        return re.sub(r".* # for EMQX: .*\n", "", text).replace(" --emqx", "")
 
     async def _run(self, command: str) -> tuple[int, list[str]]:
         status, lines = await self._shell.run(command)
