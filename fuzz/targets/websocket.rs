@@ -11,8 +11,9 @@ use libfuzzer_sys::fuzz_target;
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{Decoded, FixedHeader, Framer};
 use tidegate_wire::websocket::{
-    FramePosition, Frames, KeptHeaders, MessageWriter, ParsedRequest, PeerCloseState, SourceBacklog, UpgradeRules,
-    empty_lines, forwarded_for, head_length, normal_origin, read_request, read_response,
+    FramePosition, Frames, KeptHeaders, MessageWriter, ParsedRequest, PeerCloseState,
+    SourceBacklog, UpgradeRules, empty_lines, forwarded_for, head_length, normal_origin,
+    read_request, read_response,
 };
 
 const MESSAGE_BYTES_MAX: u64 = 300;
