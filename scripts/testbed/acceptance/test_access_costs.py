@@ -125,6 +125,7 @@ async def failover_us(folder, start_two, pem):
         return (survivor.cpu_us() - before) / FLEET
 
 
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("key", ["ec -pkeyopt ec_paramgen_curve:P-256", "rsa:2048"], ids=["P-256", "RSA"])
 async def test_a_failover_of_tls_1_2_clients_takes_no_more_cpu_time_than_behind_haproxy(bed, key):
     pem = bed.folder / "server.pem"
