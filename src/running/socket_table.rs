@@ -1,6 +1,6 @@
 //! Counts client connections in the kernel's table of TCP sockets, whichever process has them.
 //!
-//! The table is read from /proc, because the systemd unit allows no netlink socket. It has all
+//! The table is read from /proc, which also works where netlink sockets are forbidden. It has all
 //! sockets of the network namespace, so a read takes seconds on a large instance.
 
 use std::collections::HashSet;
