@@ -300,8 +300,16 @@ impl Dialer for SimulatedDialer<'_> {
                 return Err(ConnectFailure::ClosedUnread.into());
             }
         };
-        Ok(BrokerAnswer { verdict, reply: Vec::new(), keep_alive: KeepAlive::Server(None) })
+        Ok(BrokerAnswer {
+            verdict,
+            reply: Vec::new(),
+            attached_bytes: 0,
+            keep_alive: KeepAlive::Server(None),
+        })
     }
+
+    /// A simulated broker has a sensor's message with its login anyway.
+    fn attach_packets(&self, _: &mut SimulatedLink) {}
 
     fn send_requests(&self, _: &mut SimulatedLink) {
         unreachable!("no simulated device subscribes ahead")

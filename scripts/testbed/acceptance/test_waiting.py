@@ -16,11 +16,12 @@ import pytest
 from .. import mqtt, resources
 from ..connection import Connection
 from ..crowd import Crowd
+from ..emqx_node import API_PORT, EmqxNode
 from ..loadgen import Loadgen
 from ..mqtt import Connect, Message
 from ..process import run, until
 from ..stream import Target
-from .bed import HAPROXY_DEFAULTS, LB, PROXY, A, B, C, configure, eventually, start, until_up
+from .bed import HAPROXY_DEFAULTS, LB, PROXY, A, B, C, configure, eventually, start, until_endpoint, until_up
 
 pytestmark = [pytest.mark.timed, pytest.mark.alone]
 
@@ -314,6 +315,55 @@ async def test_sensors_with_the_same_client_id_or_none_lose_no_value_in_a_restar
     ours, theirs = (sum(map(len, recorder.of(host, sensors))) for host in (LB, PROXY))
     print(f"\nof {sensors} values, {ours} arrive through tidegate, and {theirs} through HAProxy")
     assert recorder.of(LB, sensors) == [[21]] * sensors
+
+
+async def distant(bed, host, broker_host, delay_s):
+    """Serves a broker at another address, and delays each direction."""
+
+    async def copy(reader, writer):
+        loop = asyncio.get_running_loop()
+        with contextlib.suppress(OSError):
+            while data := await reader.read(4096):
+                loop.call_later(delay_s, writer.write, data)
+        loop.call_later(2 * delay_s, writer.close)
+
+    async def relay(reader, writer):
+        answers, requests = await asyncio.open_connection(broker_host, 1883)
+        await asyncio.gather(copy(reader, requests), copy(answers, writer))
+
+    bed.cleanup.callback((await asyncio.start_server(relay, host, 1883)).close)
+
+
+async def test_sensors_that_share_an_id_and_come_more_often_than_a_login_takes_lose_no_value(bed, mosquitto, recorder):
+    """They come for so long that the later ones cannot wait for their predecessors."""
+    sensors = 600
+    await distant(bed, B, A, delay_s=0.03)
+    await until_up(await bed.tidegate(config(B)), 1)
+    for number in range(sensors):
+        publish_with_paho(LB, number, 21, "shared")
+        await asyncio.sleep(0.025)
+    await asyncio.sleep(SENSOR_WAIT_S + 1)
+    arrived = sum(map(len, recorder.of(LB, sensors)))
+    print(f"\nof {sensors} values, {arrived} arrive")
+    assert recorder.of(LB, sensors) == [[21]] * sensors
+
+
+async def test_after_one_broker_has_stopped_no_client_reaches_another_whose_api_has_closed(bed):
+    """The first broker is down, so no client meets its closed port."""
+    brokers, nodes = CountingBrokers(bed, A, B), [EmqxNode(host, "") for host in (A, B)]
+    for host, node in zip((A, B), nodes, strict=True):
+        bed.cleanup.callback(node.stop)
+        await node.serve_api(socket.create_server((host, API_PORT)))
+    lb = await bed.tidegate(config(A, B, pool='health.probe = "http"'))
+    await until_up(lb, 2)
+    nodes[0].stop()
+    await until_endpoint(lb, A, lambda view: view["state"] == "down")
+    (await Connection.open(await Target(LB).open(), Connect("early"))).disconnect()
+    nodes[1].stop()
+    with socket.create_connection((LB, 1883)) as client:
+        client.sendall(mqtt.connect(Connect("late", will=Message("wills", b"gone"))))
+        await asyncio.sleep(1)
+        assert brokers.take_logins() == []
 
 
 @pytest.mark.parametrize("change", ["reload", "upgrade", "stop"])

@@ -2,8 +2,8 @@
 //! `balance` chooses each broker.
 //!
 //! Reading order: `failover` (what follows a failed attempt), `attempts` (the limits of a search),
-//! `outage` (the wait for a broker), `client` (a client that closes before its CONNACK), `order` (of
-//! the connections of one client id), `budget`, `logins`.
+//! `outage` (the wait for a broker), `stops` (when its API is checked), `client` (a client that closes
+//! before its CONNACK), `order` (of the connections of one client id), `budget`, `logins`.
 
 pub mod attempts;
 pub mod budget;
@@ -12,3 +12,4 @@ pub mod failover;
 pub mod logins;
 pub mod order;
 pub mod outage;
+pub mod stops;

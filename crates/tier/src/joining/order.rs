@@ -8,6 +8,7 @@
 //! broker, or when its CONNECT has been unanswered for a second.
 
 use super::client::LAST_ATTEMPT_AFTER;
+use super::logins::FAILED_AFTER;
 use crate::event::ClientKey;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -21,6 +22,16 @@ const HOLD_UP_MAX: Duration = LAST_ATTEMPT_AFTER.saturating_add(Duration::from_s
 /// logins take longer than a client id's connections are apart, the line would otherwise grow until
 /// it loses them. They then go at the intervals at which they came, as behind a plain proxy.
 pub const LAST_CHANCE: Duration = Duration::from_millis(500);
+
+/// Whether a later connection of the client id may stop waiting before this one has its answer.
+/// `waited` is the time since its CONNECT came.
+///
+/// Such a connection sends its packets with its CONNECT, as through a plain proxy. They would
+/// otherwise follow a round trip after the login, when the next login may have ended the session.
+/// No second broker gets the packets of a client that has closed, so none arrives twice.
+pub fn may_be_overtaken(waited: Duration) -> bool {
+    waited + FAILED_AFTER + LAST_CHANCE >= LAST_ATTEMPT_AFTER
+}
 
 /// Where a connection stands among those of its client id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,6 +120,13 @@ mod tests {
         assert_eq!(ahead(&order, twin), None);
         order.leave(twin);
         assert!(order.is_empty());
+    }
+
+    #[test]
+    fn a_connection_may_be_overtaken_from_a_second_before_the_last_chance_of_the_next() {
+        let waits_ms = [0, 6499, 6500, 7500];
+        let found = waits_ms.map(|ms| may_be_overtaken(Duration::from_millis(ms)));
+        assert_eq!(found, [false, false, true, true]);
     }
 
     #[test]

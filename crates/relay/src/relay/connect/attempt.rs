@@ -67,12 +67,15 @@ impl<D: Dialer> Attempt<'_, D> {
         let opened = self.open(limits).await;
         let mut link = opened.map_err(unread)?;
         let mut waited = Duration::ZERO;
-        if limits.attempts.has_met_closed_port() {
+        if limits.attempts.has_met_closed_port() || pool.api_checks.are_for_all(self.started) {
             // Boxed because hardly any client waits there.
             waited = Box::pin(self.check_api()).await.map_err(unread)?;
         }
         waited += self.searcher.release_will().await;
         let sent_at = Instant::now();
+        if self.searcher.sends_packets_ahead(sent_at) {
+            self.searcher.dialer.attach_packets(&mut link);
+        }
         let answer = self.exchange(&mut link, sent_at, limits).await;
         let state = self.searcher.enter(SearchStage::Connecting);
         let Some(answer) = answer else {

@@ -33,6 +33,10 @@ pub trait Dialer {
         endpoint: EndpointId,
     ) -> impl Future<Output = Result<(), ConnectFailure>>;
 
+    /// Lets the packets that the client has sent so far follow the CONNECT at once. They are kept
+    /// for another broker, in case this one closes without reading.
+    fn attach_packets(&self, link: &mut Self::Link);
+
     /// Sends the CONNECT, and reads the answer. Cancel-safe: another call goes on with the same
     /// exchange.
     fn exchange(
@@ -98,6 +102,8 @@ pub struct BrokerAnswer {
     pub reply: Vec<u8>,
     /// The keep-alive that the answer sets.
     pub keep_alive: KeepAlive,
+    /// How many of the bytes behind the CONNECT the broker has got with it.
+    pub attached_bytes: usize,
 }
 
 impl BrokerAnswer {

@@ -240,7 +240,7 @@ pub(crate) async fn establish(
 ) -> Result<JoinedStreams, ConnectionEnd> {
     let PendingClient { stream: mut client, connect_info, mut leftover, .. } = pending;
     let FoundBroker { slot, link: mut broker, answer, .. } = found;
-    let BrokerAnswer { reply, keep_alive, .. } = answer;
+    let BrokerAnswer { reply, keep_alive, attached_bytes, .. } = answer;
     let settings = &guard.context.settings;
     let idle = match (&connect_info, keep_alive) {
         (Some(connect_info), KeepAlive::Server(seconds)) => {
@@ -275,11 +275,11 @@ pub(crate) async fn establish(
     guard.count_from_client(leftover.len());
     let awaits_reply = !leftover.is_empty();
     let disconnect_hint = DisconnectHint::of(&leftover);
-    if awaits_reply {
+    if let Some(unsent @ [_, ..]) = leftover.get(attached_bytes..) {
         let backlog = PacketLimiter::backlog(packets.as_deref(), &client);
         // If the broker has closed, the next read reports it.
         let _gone =
-            with_scratch(|scratch| broker.poll_send_read(&leftover, backlog, &mut scratch.sealed));
+            with_scratch(|scratch| broker.poll_send_read(unsent, backlog, &mut scratch.sealed));
     }
     drop(leftover);
     if !reply.is_empty() {

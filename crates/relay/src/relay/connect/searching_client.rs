@@ -17,6 +17,7 @@ use tidegate_tier::event::ClientKey;
 use tidegate_tier::health::served::CredentialsKey;
 use tidegate_tier::joining::client::{ClientState, SearchStage, SentAhead};
 use tidegate_tier::joining::logins::FAILED_AFTER;
+use tidegate_tier::joining::order::may_be_overtaken;
 use tokio::time::Instant;
 
 pub(crate) struct SearchingClient<'a, D> {
@@ -64,6 +65,14 @@ impl<D: Dialer> SearchingClient<'_, D> {
 
     pub(super) fn is_connected(&self) -> bool {
         self.client() == ClientState::Connected
+    }
+
+    /// Whether the client's packets go with its CONNECT. Not in a pool with a fallback, which takes
+    /// a client away from a broker that may still process them.
+    pub(super) fn sends_packets_ahead(&self, now: Instant) -> bool {
+        may_be_overtaken(now - self.arrival.at)
+            && self.client() == ClientState::Published
+            && !self.has_fallback
     }
 
     /// Moves on to `stage`, and returns the state before that.

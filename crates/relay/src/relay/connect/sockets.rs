@@ -13,6 +13,7 @@ use crate::relay::forward::stream::Stream;
 use crate::relay::kernel;
 use crate::relay::socket::Socket;
 use parking_lot::Mutex;
+use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -49,6 +50,8 @@ pub(crate) struct SocketLink {
     /// The time of the TCP handshake.
     round_trip: Duration,
     sent_at: Option<Instant>,
+    /// How many of the bytes behind the CONNECT go with it.
+    attached_bytes: usize,
 }
 
 impl BrokerLink for SocketLink {
@@ -146,7 +149,7 @@ impl Dialer for SocketDialer<'_> {
             received =
                 Box::pin(self.tls_handshake(&mut stream, endpoint, outbound, deadline)).await?;
         }
-        Ok(SocketLink { stream, lease, received, round_trip, sent_at: None })
+        Ok(SocketLink { stream, lease, received, round_trip, sent_at: None, attached_bytes: 0 })
     }
 
     async fn upgrade(
@@ -162,6 +165,12 @@ impl Dialer for SocketDialer<'_> {
         Ok(())
     }
 
+    fn attach_packets(&self, link: &mut SocketLink) {
+        let leftover = self.leftover.lock();
+        let allowed = PacketLimiter::allowed(&leftover, &self.context.settings, self.connection);
+        link.attached_bytes = EarlyPacket::whole(allowed).len();
+    }
+
     /// A `tcp` client has no CONNECT, and is joined when its first bytes are sent.
     async fn exchange(&self, link: &mut SocketLink) -> Result<BrokerAnswer, AttemptFailure> {
         let sent = self.send_first_bytes(link).await;
@@ -172,6 +181,7 @@ impl Dialer for SocketDialer<'_> {
                 verdict: BrokerVerdict::Accepted,
                 reply,
                 keep_alive: KeepAlive::Unknown,
+                attached_bytes: 0,
             });
         };
         if sent.is_err() {
@@ -183,7 +193,7 @@ impl Dialer for SocketDialer<'_> {
                 Err(_) => return Err(self.judge_close(link, false).await),
                 Ok(_) => {}
             }
-            if let Some(answer) = self.decode_answer(&mut link.received, connect_info)? {
+            if let Some(answer) = self.decode_answer(link, connect_info)? {
                 return Ok(answer);
             }
         }
@@ -296,7 +306,11 @@ impl SocketDialer<'_> {
             (None, Transport::Tcp) => self.proxy_header(),
             _ => Vec::new(),
         };
-        send(&mut link.stream, &header, self.first_bytes()).await
+        let bytes = match link.attached_bytes {
+            0 => Cow::Borrowed(self.first_bytes()),
+            count => Cow::Owned([self.first_bytes(), &self.leftover.lock()[..count]].concat()),
+        };
+        send(&mut link.stream, &header, &bytes).await
     }
 
     /// Finds out whether a broker that has closed had read the CONNECT. A full one closes without
@@ -325,9 +339,10 @@ impl SocketDialer<'_> {
     /// `None`: the answer is not complete.
     fn decode_answer(
         &self,
-        received: &mut Vec<u8>,
+        link: &mut SocketLink,
         connect_info: &ConnectInfo,
     ) -> Result<Option<BrokerAnswer>, AttemptFailure> {
+        let received = &mut link.received;
         let bytes_max = self.context.settings.preface_bytes_max;
         let (verdict, keep_alive) =
             match decode_first_reply(received, connect_info.version, bytes_max) {
@@ -364,7 +379,8 @@ impl SocketDialer<'_> {
                     return Err(ConnectFailure::NotMqtt(first).into());
                 }
             };
-        Ok(Some(BrokerAnswer { verdict, reply: std::mem::take(received), keep_alive }))
+        let reply = std::mem::take(received);
+        Ok(Some(BrokerAnswer { verdict, reply, keep_alive, attached_bytes: link.attached_bytes }))
     }
 
     /// The TLS handshake with the broker. The PROXY header is for whatever accepts the connection,
