@@ -14,6 +14,7 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 use tidegate_runtime::units::parse_duration;
+use tidegate_tier::ends::AnswerPlaces;
 use tidegate_tier::sort::SharedSort as _;
 
 /// The valid query keys, for error messages.
@@ -341,7 +342,10 @@ pub fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> 
             ClientSort::Age => all.order_by_key(|client| Reverse(number(client, "age_s"))),
             ClientSort::Rate => all.order_by_key(|client| Reverse(number(client, "bytes_per_s"))),
         }
-        has_more |= all.len() > query.limit;
+        if all.len() > query.limit {
+            has_more = true;
+            drop_repeated_ends(all, query.limit);
+        }
         all.truncate(query.limit);
     }
     // A cursor is valid on one instance only.
@@ -349,6 +353,18 @@ pub fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> 
     own["is_cut"] = has_more.into();
     own["members"] = json!(members);
     own
+}
+
+/// Each instance has left room for the earlier ends of a client that fails again and again. The
+/// failures at all instances together must not take that room.
+fn drop_repeated_ends(clients: &mut Vec<Value>, limit: usize) {
+    let mut places = AnswerPlaces::new(limit);
+    clients.retain(|client| {
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        let Some(reason) = text(&client["ended"]["reason"]) else { return true };
+        let id = text(&client["client_id"]).filter(|id| !id.is_empty());
+        places.take((id.or_else(|| text(&client["serial"])), reason))
+    });
 }
 
 #[cfg(test)]
@@ -439,6 +455,18 @@ mod tests {
             all["members"][1],
             json!({ "member": "lb-3", "answered": false, "is_cut": false })
         );
+    }
+
+    #[test]
+    fn failed_attempts_at_many_instances_leave_room_for_the_end_of_the_last_good_connection() {
+        let end = |reason: &str, ago_s: u64| json!({ "client_id": "a", "ended": { "reason": reason, "ago_s": ago_s } });
+        let failures = json!({ "clients": [end("connect_refused", 1), end("connect_refused", 2)] });
+        let member = |_| MemberResponse { member: "lb".into(), response: Some(failures.clone()) };
+        let others: Vec<_> = (0..6).map(member).collect();
+        let query = ClientQuery { limit: 10, ..ClientQuery::default() };
+        let all = merge(json!({ "clients": [end("endpoint_closed", 60)] }), &others, &query);
+        assert_eq!(all["clients"].as_array().unwrap().last(), Some(&end("endpoint_closed", 60)));
+        assert_eq!(all["is_cut"], true);
     }
 
     #[test]

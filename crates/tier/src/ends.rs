@@ -7,15 +7,19 @@
 //!
 //! The memory is thinned in batches, so that a single end costs no lookup.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Instant;
 
 /// So many ends with one [`EndKeys::repetition`] are not yet frequent.
 const REPETITIONS_USUAL: usize = 4;
 
-/// The ends of an address are frequent if they take more than one in this many places.
-const ADDRESS_PART: usize = 8;
+/// A client or an address has many ends if they take more than one in this many places.
+const MANY_PART: usize = 8;
+
+/// Ends of one client for one reason take at most one in this many places of an answer. A hundred
+/// failed attempts would otherwise hide how the last good connection has ended.
+const REPETITIONS_PART: usize = 5;
 
 /// Whose end it is. Both are keyed hashes, which clients cannot make collide.
 #[derive(Clone, Copy, Debug)]
@@ -101,9 +105,13 @@ impl<T> EndMemory<T> {
         let count = self.entries.len() - self.places;
         let earlier = &mut self.entries[..count];
         let places = self.places;
+        let many = places.div_ceil(MANY_PART);
+        // A client in a loop goes first, or it would displace its neighbours at its address. But a
+        // loop with ever new ids shows only by its address, and must not cost others their ends.
         let frequent = [
+            keep_latest(earlier, places, many.max(REPETITIONS_USUAL), |keys| keys.repetition),
+            keep_latest(earlier, places, many, |keys| keys.address),
             keep_latest(earlier, places, REPETITIONS_USUAL, |keys| keys.repetition),
-            keep_latest(earlier, places, places.div_ceil(ADDRESS_PART), |keys| keys.address),
         ];
         for entry in earlier.iter_mut().rev().filter(|entry| entry.is_kept).skip(places) {
             entry.is_kept = false;
@@ -147,6 +155,46 @@ fn keep_latest<T>(
         }
     }
     latest
+}
+
+/// Fills the places of an answer with ends, which are offered with the latest first. `K` is equal
+/// for the ends of one client for one reason.
+#[derive(Debug)]
+pub struct AnswerPlaces<K> {
+    left: usize,
+    repetitions_max: usize,
+    repetitions: BTreeMap<K, usize>,
+    is_cut: bool,
+}
+
+impl<K: Ord> AnswerPlaces<K> {
+    /// Creates an answer with room for `count` ends.
+    pub const fn new(count: usize) -> Self {
+        let repetitions_max = count.div_ceil(REPETITIONS_PART);
+        Self { left: count, repetitions_max, repetitions: BTreeMap::new(), is_cut: false }
+    }
+
+    /// Returns whether the end gets a place.
+    pub fn take(&mut self, repetition: K) -> bool {
+        let count = self.repetitions.entry(repetition).or_default();
+        let has_room = self.left > 0 && *count < self.repetitions_max;
+        if has_room {
+            *count += 1;
+            self.left -= 1;
+        }
+        self.is_cut |= !has_room;
+        has_room
+    }
+
+    /// Whether an end has got no place.
+    pub const fn is_cut(&self) -> bool {
+        self.is_cut
+    }
+
+    /// Whether further ends would change nothing.
+    pub const fn is_done(&self) -> bool {
+        self.left == 0 && self.is_cut
+    }
 }
 
 type KeyCounts = HashMap<u64, usize, BuildHasherDefault<KeyHasher>>;
@@ -228,6 +276,14 @@ mod tests {
     }
 
     #[test]
+    fn ever_new_client_ids_cost_another_client_none_of_its_repeated_ends() {
+        let mut fixture = Fixture::new();
+        (0..7).for_each(|_| fixture.end(1, 1));
+        (0..10_000).for_each(|number| fixture.end(NOISE + number, NOISE));
+        assert_eq!(fixture.known(0..NOISE), [1; 7]);
+    }
+
+    #[test]
     fn the_oldest_of_many_clients_are_forgotten_and_the_reach_ends_there() {
         let mut fixture = Fixture::new();
         (0..1000).for_each(|client| fixture.end(client, client));
@@ -237,6 +293,15 @@ mod tests {
         assert_eq!(known, (1000 - count..1000).rev().collect::<Vec<_>>());
         let since = fixture.now.checked_sub(Duration::from_secs(count)).unwrap();
         assert_eq!(fixture.memory.reach(), EndReach { since, frequent_since: since });
+    }
+
+    #[test]
+    fn repetitions_leave_places_in_an_answer_for_earlier_ends_of_another_kind() {
+        let mut places = AnswerPlaces::new(10);
+        let offered = [1; 50].into_iter().chain(2..20);
+        let taken: Vec<_> = offered.filter(|repetition| places.take(*repetition)).collect();
+        assert_eq!(taken, [1, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
+        assert!(places.is_cut());
     }
 
     #[test]

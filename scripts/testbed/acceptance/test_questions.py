@@ -166,7 +166,9 @@ async def test_the_questions_are_answered_beside_a_reconnect_loop(bed, ca, tier,
     looper, begin = Crowd(Target(FIRST), ids=itertools.repeat("looper")), time.monotonic()
     looper.arrive(RECONNECTS_PER_S, stay_s=0)
     await eventually(lambda: len(looper.waits_s) >= RECONNECTS, within_s=300)
-    print(f"\n{clients} clients, and one that has reconnected {RECONNECTS / (time.monotonic() - begin):.0f} times a second")
+    reached = RECONNECTS / (time.monotonic() - begin)
+    print(f"\n{clients} clients, and one that has reconnected {reached:.0f} times a second")
+    assert reached >= 0.9 * RECONNECTS_PER_S, "this machine is too slow"
     await flood(bed, tier[1])
     await ask_commands(tier, serial, lost_at)
     await asyncio.sleep(READINGS_EXPIRE_S)

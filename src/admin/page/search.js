@@ -119,9 +119,9 @@ const showFound = (name, answers) => {
     const { client_id: id, ended, rival, unverified_common_name: claimed } = client;
     if (rival) rivals.set(id, rival);
     const who = id || (claimed ? "unverified certificate " + claimed : client.common_name || "a client without an id");
-    const end = ended && ended.reason + " " + who, number = (ends.get(end)?.number || 0) + 1;
-    if (ended) ends.set(end, { who, number, ended });
-    if (number <= ENDED_SHOWN) stories.push(story(client));
+    const end = ended && ended.reason + " " + who, alike = [...ends.get(end)?.alike || [], client];
+    if (ended) ends.set(end, { who, alike });
+    if (alike.length <= ENDED_SHOWN) stories.push(story(client));
   }
   const silent = new Set(answers.flatMap(answer => silentOnes(answer.members || [])));
   at("found").replaceChildren(
@@ -149,12 +149,13 @@ const showFound = (name, answers) => {
       ),
       refused.map(refusalStory),
       stories,
-      [...ends.values()].filter(({ number }) => number > ENDED_SHOWN).map(({ who, number, ended }) =>
+      [...ends.values()].filter(({ alike }) => alike.length > ENDED_SHOWN).map(({ who, alike }) =>
         make(
           "p",
           "soft",
           foreign(who),
-          ": " + count(number - ENDED_SHOWN) + " more before that: " + reasonWords(ended.reason) + ", since " + when(ended.at_ms, ended.ago_s),
+          ": " + count(alike.length - ENDED_SHOWN) + " more before that: " + reasonWords(alike[0].ended.reason),
+          alike.slice(ENDED_SHOWN).flatMap(({ ended, age_s }) => [make("br"), when(ended.at_ms, ended.ago_s) + ", after " + span(age_s)]),
         )
       ),
       !clients.length && !refused.length &&
@@ -178,8 +179,9 @@ const search = async (text, kind) => {
     const [first, second] = await Promise.all(
       ({ client_id: [either + "&id"], address: [either], unverified_cn: [either], user: [user] }[kind] || [either, user]).map(one => get(one)),
     );
-    // Avoid duplicates of clients whose user name equals their client id or common name.
-    if (second) second.clients = second.clients.filter(client => client.client_id !== name && client.common_name !== name);
+    // Both answers have a client whose user name equals its client id or common name.
+    const socket = client => [client.instance, client.listener, client.address].join(" "), found = new Set(first.clients.map(socket));
+    if (second) second.clients = second.clients.filter(client => !found.has(socket(client)));
     showFound(name, second ? [first, second] : [first]);
   } catch (error) {
     at("found").textContent = error.message;

@@ -68,7 +68,7 @@ const fn more_hint(response: &ClientsView) -> &'static str {
 }
 
 /// Number of ended connections per client and reason that are shown in full. A client that is
-/// closed every second would fill the screen.
+/// closed every second would fill the screen, so the others get one line each.
 const ENDED_SHOWN_MAX: usize = 2;
 
 /// `tidegate why`: all that is known about each connection and each refusal.
@@ -79,12 +79,12 @@ pub(crate) fn client_reports(response: &ClientsView) -> String {
     for (id, other_client) in conflicts {
         writeln!(out, "two clients use client id {id}, and the broker closes the one when the other comes: {other_client} is one").ok();
     }
-    let mut ends = BTreeMap::<_, Vec<&EndView>>::new();
+    let mut ends = BTreeMap::<_, Vec<(&EndView, u64)>>::new();
     let mut explained = BTreeSet::new();
     for client in &response.clients {
         if let Some(ended) = &client.ended {
             let alike = ends.entry((name_or_certificate(client), &ended.reason)).or_default();
-            alike.push(ended);
+            alike.push((ended, client.age_s));
             if alike.len() > ENDED_SHOWN_MAX {
                 continue;
             }
@@ -92,11 +92,13 @@ pub(crate) fn client_reports(response: &ClientsView) -> String {
         write_report(&mut out, client, &mut explained);
     }
     for ((name, reason), alike) in ends {
-        if let Some(others @ [.., first]) = alike.get(ENDED_SHOWN_MAX..) {
-            let count = others.len();
-            let (reason, since) = (plain(reason), moment(first.at_ms, first.ago_s));
-            writeln!(out, "{name}: {count} more before that, ended by {reason}, since {since}")
-                .ok();
+        if let Some(others @ [_, ..]) = alike.get(ENDED_SHOWN_MAX..) {
+            let (count, reason) = (others.len(), plain(reason));
+            writeln!(out, "{name}: {count} more before that, ended by {reason}").ok();
+            for (ended, age_s) in others {
+                let when = moment(ended.at_ms, ended.ago_s);
+                line(&mut out, "ended", &format!("{when}, after {}", span(*age_s)));
+            }
         }
     }
     for refusal in &response.refused {
@@ -446,7 +448,7 @@ mod tests {
         let first = "two clients use client id meter-7, and the broker closes the one when the other comes: \
                      10.0.0.6:40000 on lb-3 is one\n";
         assert!(output.starts_with(first), "{output}");
-        let others = "meter-7: 7 more before that, ended by connect_refused, since 3 s ago\n";
+        let others = "meter-7: 7 more before that, ended by connect_refused\n  ended   3 s ago, ";
         assert!(output.contains(others), "{output}");
         assert_eq!(output.matches("on lb-2").count(), 2, "{output}");
         response["clients"] = json!([]);
@@ -478,7 +480,7 @@ mod tests {
         let end = |reason: &str, second: u64| {
             let ended =
                 json!({ "reason": reason, "ago_s": 60 - second, "at_ms": NOON_MS + 1000 * second });
-            json!({ "client_id": "a", "began_at_ms": NOON_MS, "ended": ended })
+            json!({ "client_id": "a", "began_at_ms": NOON_MS, "age_s": 9, "ended": ended })
         };
         let mut clients: Vec<_> = (10..15).rev().map(|second| end("no_endpoint", second)).collect();
         clients.push(end("endpoint_closed", 5));
@@ -490,7 +492,10 @@ mod tests {
         let text = client_reports(&view(&json!({ "clients": clients, "memory": memory })));
         let last_lines = "  began   2024-02-29 12:00:00 UTC\n  \
             ended   2024-02-29 12:00:05 UTC, 55 s ago: endpoint_closed\n\
-            a: 3 more before that, ended by no_endpoint, since 2024-02-29 12:00:10 UTC, 50 s ago\n\
+            a: 3 more before that, ended by no_endpoint\n  \
+            ended   2024-02-29 12:00:12 UTC, 48 s ago, after 9 s\n  \
+            ended   2024-02-29 12:00:11 UTC, 49 s ago, after 9 s\n  \
+            ended   2024-02-29 12:00:10 UTC, 50 s ago, after 9 s\n\
             ended connections are remembered since 2024-02-29 12:00:00 UTC, frequent ones of a client or address \
             since 2024-02-29 12:00:02 UTC; the access log has earlier ones\n\
             lb-3 does not report how far back it remembers\n";
