@@ -5,6 +5,7 @@
 //! tried on files that do not exist yet.
 
 use super::memory_source::{MemorySource, read_text};
+use nix::sys::socket::SockaddrIn;
 use rustix::process::{Resource, getegid, geteuid, getgroups, getrlimit};
 use std::fs::Metadata;
 use std::io;
@@ -66,6 +67,11 @@ pub trait Environment {
     /// The address from which this host would reach another one.
     fn source_towards(&self, _ip: IpAddr) -> Option<IpAddr> {
         None
+    }
+
+    /// The addresses of this host's interfaces, except loopback and link-local ones.
+    fn interface_addresses(&self) -> Vec<IpAddr> {
+        Vec::new()
     }
 
     /// Most files that this process may ever have open.
@@ -223,6 +229,19 @@ impl Environment for System {
             socket.local_addr()
         });
         source.ok().map(|source| source.ip())
+    }
+
+    fn interface_addresses(&self) -> Vec<IpAddr> {
+        let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+        let addresses = interfaces.filter_map(|interface| {
+            let address = interface.address?;
+            if let Some(ip) = address.as_sockaddr_in().map(SockaddrIn::ip) {
+                return (!ip.is_link_local()).then_some(IpAddr::V4(ip));
+            }
+            let ip = address.as_sockaddr_in6()?.ip();
+            (!ip.is_unicast_link_local()).then_some(IpAddr::V6(ip))
+        });
+        addresses.filter(|ip| !ip.is_loopback()).collect()
     }
 
     fn descriptors_max(&self) -> u64 {

@@ -26,6 +26,8 @@ struct FakeEnvironment {
     content: Option<Vec<u8>>,
     /// Limit of open files; 20 000 if not set.
     descriptors: Option<u64>,
+    /// The addresses of a host that has no routes.
+    unrouted: Vec<IpAddr>,
 }
 
 impl FakeEnvironment {
@@ -117,7 +119,11 @@ impl Environment for FakeEnvironment {
 
     /// One interface at 10.0.0.5, with a default route.
     fn source_towards(&self, ip: IpAddr) -> Option<IpAddr> {
-        ip.is_ipv4().then(|| [10, 0, 0, 5].into())
+        (ip.is_ipv4() && self.unrouted.is_empty()).then(|| [10, 0, 0, 5].into())
+    }
+
+    fn interface_addresses(&self) -> Vec<IpAddr> {
+        self.unrouted.clone()
     }
 
     fn descriptors_max(&self) -> u64 {
@@ -462,6 +468,23 @@ fn a_tcp_listener_has_no_alpn_by_default() {
 }
 
 #[test]
+fn without_a_route_a_network_stands_for_the_only_address_in_it() {
+    let text = r#"
+        name_server = { zone = "mqtt.example.com", addresses = ["0.0.0.0/0"], name_servers = ["lb.example.com"] }
+        listeners = [{ bind = "0.0.0.0:1883" }]
+        pools.brokers.endpoints = ["10.0.0.9:1883"]
+    "#;
+    let addresses = |own: &[&str]| {
+        let unrouted = own.iter().map(|ip| ip.parse().unwrap()).collect();
+        let host = FakeEnvironment { content: Some(text.into()), unrouted, ..Default::default() };
+        let loaded = load_with(Path::new("test.toml"), &host).ok()?;
+        Some(loaded.config.name_server.unwrap().addresses)
+    };
+    assert_eq!(addresses(&["10.0.0.5", "fd00::5"]), Some(vec![[10, 0, 0, 5].into()]));
+    assert_eq!(addresses(&["10.0.0.5", "172.18.0.2"]), None);
+}
+
+#[test]
 fn variables_reach_the_settings() {
     let config =
         load_file(Path::new("tests/fixtures/config/valid/every_form.toml")).unwrap().config;
@@ -614,8 +637,11 @@ fn a_low_limit_of_open_files_gives_a_warning_with_the_connections_it_allows() {
         let text = format!(
             "{settings}\n[[listeners]]\nbind = '0.0.0.0:1883'\n[pools.p]\nendpoints = ['10.0.0.11:1883']"
         );
-        let environment =
-            FakeEnvironment { content: Some(text.into_bytes()), descriptors: Some(descriptors) };
+        let environment = FakeEnvironment {
+            content: Some(text.into_bytes()),
+            descriptors: Some(descriptors),
+            ..Default::default()
+        };
         let warnings = load_with(Path::new("test.toml"), &environment).unwrap().warnings;
         let messages = warnings.iter().map(|warning| warning.message.as_str());
         messages.collect::<Vec<_>>().join("\n")

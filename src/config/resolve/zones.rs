@@ -164,12 +164,21 @@ fn local_zone(zones: &Zones, env: &dyn Environment) -> Result<String, OwnZoneErr
     }
 }
 
-/// The address in a network from which this host would reach it.
+/// The address in a network from which this host would reach it. Without a route, as in Docker's
+/// internal networks, it is the only one that the host's interfaces have in that network.
 pub(super) fn own_address_in(env: &dyn Environment, network: &Network) -> Option<IpAddr> {
     // The first address of a network is not a host address.
     let inside = match network.bounds() {
         NetworkBounds::V4(first, last) => Ipv4Addr::from(first + u32::from(last > first)).into(),
         NetworkBounds::V6(first, last) => Ipv6Addr::from(first + u128::from(last > first)).into(),
     };
-    env.source_towards(inside).filter(|source| network.contains(*source))
+    if let Some(source) = env.source_towards(inside) {
+        return network.contains(source).then_some(source);
+    }
+    let mut addresses = env.interface_addresses();
+    addresses.retain(|address| network.contains(*address));
+    match addresses[..] {
+        [only] => Some(only),
+        _ => None,
+    }
 }
