@@ -383,7 +383,7 @@ fn every_alert_is_listed_under_its_highest_severity() {
 /// A broker may block the address of an instance whose health checks fail to log in.
 #[test]
 fn nothing_that_we_ship_has_the_mqtt_check_without_a_login() {
-    let pages = pages().into_iter().filter(|page| page != "docs/upgrading.md");
+    let pages = pages().into_iter();
     let shipped = ["config", "deploy", "examples", "src/cli/init"].into_iter().flat_map(files);
     let mut found = 0;
     for path in pages.map(|page| root().join(page)).chain(shipped) {
