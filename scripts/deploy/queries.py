@@ -93,13 +93,17 @@ def outages() -> Iterator[Json]:
 
 
 def lost_instances() -> Json:
-    """One instance of each tier has crashed. That of x has left discovery, and that of y is still a target, so it may not count twice."""
+    """One instance of each tier has crashed. That of x has left discovery, and that of y is still a target, so it may not count twice.
+
+    An earlier one has been replaced, and is still listed as lost.
+    """
     values = {'up{job="tidegate",namespace="y",instance="dead"}': "0x8"}
     for tier in "xy":
         for instance in "ab":
             target = f'job="tidegate",namespace="{tier}",instance="{instance}"'
             values[f"up{{{target}}}"] = "1x8"
-            values[f'tidegate_cluster_members{{{target},state="lost"}}'] = "1x8"
+            values[f'tidegate_cluster_members{{{target},state="lost"}}'] = "2x8"
+            values[f"tidegate_cluster_lacking_members{{{target}}}"] = "1x8"
     return given(values, [tile("Instances that do not answer", "1m", 2)])
 
 

@@ -157,9 +157,8 @@ async fn a_deaf_member_is_a_problem_keeps_its_count_and_fails_every_command() {
     check(&tier, &immediate(&broker), 1).await;
 }
 
-#[tokio::test]
-async fn commands_only_warn_of_a_lost_member_that_dns_no_longer_lists() {
-    let (_brokers, broker, mut tier) = new_tier().await;
+/// Starts the instances with a name as their seed. The third one crashes, and leaves DNS.
+async fn crash_and_leave_dns(tier: &mut Tier) -> DnsServer {
     let dns = DnsServer::start(([127, 0, 0, 1], 0).into()).await.unwrap();
     let addresses = [0, 1, 2].map(|index| tier.ip(index));
     dns.set_a("tier.test", addresses.to_vec(), 1);
@@ -173,13 +172,32 @@ async fn commands_only_warn_of_a_lost_member_that_dns_no_longer_lists() {
         // An instance that joins in the moment of a crash would count as the replacement.
         tier.wait_members(0, index as u64 + 1).await;
     }
-    wait_formed(&tier).await;
+    wait_formed(tier).await;
     tier.kill(2);
-    wait_for_third(&tier, |member| member["state"] == "lost").await;
-    wait_for_problem(&tier, "instance_lost", "error").await;
+    wait_for_third(tier, |member| member["state"] == "lost").await;
+    wait_for_problem(tier, "instance_lost", "error").await;
     dns.set_a("tier.test", addresses[..2].to_vec(), 1);
-    wait_for_third(&tier, |member| member["removed"] == true).await;
-    wait_for_problem(&tier, "instance_lost", "warn").await;
+    wait_for_third(tier, |member| member["removed"] == true).await;
+    wait_for_problem(tier, "instance_lost", "warn").await;
+    dns
+}
+
+#[tokio::test]
+async fn a_lost_member_is_lacking_until_one_with_a_new_name_has_joined() {
+    let (_brokers, _, mut tier) = new_tier().await;
+    let dns = crash_and_leave_dns(&mut tier).await;
+    let lacking = "tidegate_cluster_lacking_members";
+    assert!(tier.metric(0, lacking).await > 0.5);
+    dns.set_a("tier.test", [0, 1, 2].map(|index| tier.ip(index)).to_vec(), 1);
+    tier.spawn(2, |text| *text = text.replace("\"lb-2\"", "\"lb-new\""));
+    wait::until_async("it is replaced", async || tier.metric(0, lacking).await < 0.5).await;
+    assert!(tier.metric(0, "tidegate_cluster_members{state=\"lost\"}").await > 0.5);
+}
+
+#[tokio::test]
+async fn commands_only_warn_of_a_lost_member_that_dns_no_longer_lists() {
+    let (_brokers, broker, mut tier) = new_tier().await;
+    let _dns = crash_and_leave_dns(&mut tier).await;
     let listed = String::from_utf8(tier.output(0, &["clients"]).await.stdout).unwrap();
     assert!(!listed.contains("lb-2"), "{listed}");
     let commands = immediate(&broker).into_iter().map(|line| line.replace("5s", "1m"));

@@ -91,6 +91,14 @@ fn members(
         "Other instances of the tier, by state",
         MemberState::ALL.map(|state| ([("state", state.label())], count(state))),
     )?;
+    let lacking = view.members.iter().filter(|one| {
+        one.state == MemberState::Lost && !one.is_old_process() && attendance.is_lacking(&one.id)
+    });
+    families.gauge(
+        "tidegate_cluster_lacking_members",
+        "Lost instances that no new one has replaced",
+        [([], (lacking.count() + attendance.forgotten(view).count()) as u64)],
+    )?;
     let now = tokio::time::Instant::now().into_std();
     families.gauge(
         "tidegate_cluster_record_age_seconds",

@@ -121,8 +121,7 @@ impl InstanceBackend {
             has_peers: instances().any(|member| member.state.counts()),
             is_name_taken: view.duplicate.is_some(),
             lost: in_state(MemberState::Lost)
-                .filter(|one| !attendance.dismissed.contains(&one.id))
-                .filter(|one| !attendance.is_removed(&one.id) || attendance.is_unreplaced(&one.id))
+                .filter(|one| attendance.is_lacking(&one.id))
                 .map(|one| (name(one), seconds_since(one.since)))
                 .collect(),
             removed: attendance.removed.iter().map(ToString::to_string).collect(),

@@ -116,6 +116,11 @@ impl Attendance {
         self.vacancies.iter().any(|vacancy| *vacancy.name == *name)
     }
 
+    /// Whether the tier lacks this lost member: nobody has replaced or dismissed it.
+    pub fn is_lacking(&self, name: &str) -> bool {
+        !self.dismissed.contains(name) && (!self.is_removed(name) || self.is_unreplaced(name))
+    }
+
     /// The vacancies of instances that the table of members no longer has.
     pub fn forgotten(&self, view: &ClusterView) -> impl Iterator<Item = &Vacancy> {
         self.vacancies.iter().filter(|vacancy| is_forgotten(vacancy, view))
