@@ -8,7 +8,8 @@
 
 x-node: &node
   image: "${EMQX_IMAGE:-emqx/emqx:5.8.9}"
-  command: [/opt/emqx/bin/emqx, foreground]
+  # Docker 29 starts a container with a limit of 1024 open files, and each client needs one.
+  command: [sh, -c, 'ulimit -n "$$(ulimit -Hn)"; exec /opt/emqx/bin/emqx foreground']
 
 x-node-settings: &node-settings
   EMQX_NAME: emqx

@@ -10,6 +10,9 @@ x-logging: &logging
 x-emqx: &emqx
   # From 5.9 on, EMQX forms no cluster without a licence, so use one node, 5.8, or a licence (docs/emqx.md).
   image: "${EMQX_IMAGE:-emqx/emqx:5.8.9}"
+  # Each client needs an open file. Docker 29 starts a container with a limit of 1024, and EMQX does not raise it. This raises it as far as
+  # the engine allows. A number in `ulimits` would prevent the start on an engine that allows less.
+  command: [sh, -c, 'ulimit -n "$$(ulimit -Hn)"; exec /opt/emqx/bin/emqx foreground']
   healthcheck:
     test: ["CMD", "/opt/emqx/bin/emqx", "ctl", "status"]
     interval: 10s

@@ -9,6 +9,7 @@ validates the compose files with the Compose specification, and the configuratio
 import json
 import pathlib
 import re
+import resource
 import subprocess
 import sys
 import tempfile
@@ -26,6 +27,8 @@ CHART = ROOT / "deploy/helm/tidegate"
 KUBERNETES = ["1.27", "1.37"]
 # Custom resources have no schemas in kubernetes_validate.
 CUSTOM = {"PodMonitor", "ServiceMonitor", "PrometheusRule", "Certificate"}
+# The program that EMQX's image starts.
+EMQX = "/opt/emqx/bin/emqx"
 
 # Those that the chart of the last release has, too.
 RELEASED_VALUES = {
@@ -342,6 +345,22 @@ def check_kustomize(tidegate, kubectl, folder, values):
     print(f"kustomize: {folder}: {len(documents)} objects, the same as the chart's; schemas of Kubernetes {' and '.join(KUBERNETES)}")
 
 
+def check_open_files(file: str) -> None:
+    """Runs the command of each EMQX node with the limit of Docker 29. In place of EMQX, a script prints the limit that it has got."""
+    services = yaml.safe_load((ROOT / file).read_text())["services"]
+    nodes = {name: service for name, service in services.items() if "emqx/emqx" in service.get("image", "")}
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    with tempfile.TemporaryDirectory() as folder:
+        stand_in = pathlib.Path(folder, "emqx")
+        stand_in.write_text("#!/bin/sh\nulimit -n\n")
+        stand_in.chmod(0o755)
+        for name, node in nodes.items():
+            command = [word.replace("$$", "$").replace(EMQX, str(stand_in)) for word in node.get("command", [EMQX])]
+            limit = subprocess.check_output(["sh", "-c", 'ulimit -Sn 1024; exec "$@"', "sh", *command], text=True).strip()
+            if limit != str(hard):
+                miss(f"{file}: {name} may open only {limit} of {hard} files")
+
+
 def check_compose(tidegate):
     for file in ("compose.yaml", "compose.emqx.yaml", "deploy/compose.yaml", "deploy/compose.test.yaml"):
         # This parser does not know YAML's merge keys.
@@ -355,6 +374,7 @@ def check_compose(tidegate):
             print(f"compose specification: {file}: {', '.join(services)}")
         except ValueError as error:
             miss(f"{file}: {error}")
+        check_open_files(file)
     for name, service in yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"].items():
         if "max-size" not in service.get("logging", {}).get("options", {}):
             miss(f"deploy/compose.yaml: the log of {name} grows without a limit")
