@@ -4,6 +4,10 @@
 //! and `level` would not move its clients to new ones. So it follows the pools that it has, and the
 //! file of the gossip keys. It keeps its listeners and the pools that were removed, because it must
 //! go on serving their clients.
+//!
+//! If the file has keys of a later release, the pools stay as they are. `empty` does not know a
+//! broker that is only in a removed pool, but `kick` closes its clients by the broker's address.
+//! Gossip keys that came through a pipe cannot be read again.
 
 use super::error::ReloadError;
 use super::{Reloader, transaction};

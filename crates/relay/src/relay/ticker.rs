@@ -4,6 +4,9 @@
 //! that it has slept through. Time in which the process did not run (stopped, or on a host that was
 //! paused or moved) must not count as idle, because nothing could be received. Such a pause shows
 //! as a wake-up that comes late.
+//!
+//! A pause of less than 5 s can end within a sleep, and then counts as idle time. Each such pause
+//! can bring a silent client's timeout forward by up to a quarter.
 
 use super::worker_clock::WorkerClock;
 use tokio::time::Instant;

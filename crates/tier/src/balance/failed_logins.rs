@@ -10,6 +10,10 @@
 //! would mark the healthy brokers, and the faulty one would get every client again.
 //!
 //! The limit is a cheap guess. To name the broker in a problem takes more: see [`LoginEvidence`].
+//!
+//! The limit sends nobody to a backup, and does not apply with affinity. The evidence needs the
+//! failed and the successful logins at one instance. Clients without a password count as having the
+//! same one, and passwords that are never used twice give no evidence.
 
 use crate::event::ClientKey;
 use crate::health::served::CredentialsKey;

@@ -5,6 +5,10 @@
 //! gets a smaller part of the new clients: half of its share, and half of that for each further
 //! such CONNECT. Its first answer to any client ends this. A probe does not, because a broker can
 //! accept the probe's login while those of clients hang.
+//!
+//! A broker that neither answers nor closes some logins gets more new clients than behind a plain
+//! proxy. That proxy goes on counting those connections, and tidegate ends them 5 s after their
+//! clients have left.
 
 use std::time::Duration;
 

@@ -14,6 +14,9 @@
 //! few expired passwords would keep the whole fleet on a broker that is dead or cut off.
 //!
 //! A client is judged by its last login, because many renew an expired token only after a denial.
+//!
+//! The brake cannot follow clients that change their id, use enhanced authentication or connect to
+//! a `tcp` listener. They count as clients that stay away.
 
 use super::job::JobCause;
 use crate::wills::table::{EntryNumber, MOVE_TIME, MoveOutcome};

@@ -5,6 +5,9 @@
 //! serve its clients well. So a connection is closed only if the broker's host has also stopped
 //! acknowledging on that connection. Reports of other members do not count: they may fail to reach
 //! a broker that this member reaches.
+//!
+//! A connection with traffic may be closed a few seconds later than an idle one, and four minutes
+//! later if the broker had stopped reading before its host failed.
 
 use crate::endpoint::EndpointId;
 use crate::health::snapshot::{EndpointSnapshot, EndpointState};

@@ -4,6 +4,11 @@
 //! served start the fallback, too, if `unserved` finds that they are more than one, and every
 //! broker has failed them. After an outage, a client tries the pool before all come back. If no new
 //! one comes, [`FallbackState::needs_trial_client`] requests one of those at the fallback.
+//!
+//! One broker that is up and has failed no client prevents the fallback, even if no client reaches
+//! it: a backup, a broker whose own clients do not connect under strict affinity, or one that is
+//! fuller than the broker at which all logins hang. In a chain of fallbacks, clients return to the
+//! first pool that works again, even if that is not their own.
 
 use super::snapshot::{EndpointSnapshot, EndpointState};
 use super::unserved::{ClientRequest, REPORT_INTERVAL, UnservedCause, UnservedClients};

@@ -9,6 +9,10 @@
 //! Gossip goes on delivering the records of a dead member, and their stamps are from another clock.
 //! So a record returns to each reader the stamp of that reader's last record. That proves, by the
 //! reader's own clock, after which moment the maker was still alive.
+//!
+//! Each hop delays the counts by up to two seconds. Members that only gossip connects ignore each
+//! other's connections when they choose a broker, and notice each other's death only after 10 to 15
+//! s. Until then, those connections count towards `max_connections`.
 
 use super::codec::{self, DecodeError};
 use super::counts::KnownLists;

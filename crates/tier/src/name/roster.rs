@@ -3,6 +3,11 @@
 //! A member that sends no records may be dead, or this instance may be cut off from it while
 //! clients reach both. So it stays in the roster, and its name server is queried. A TCP connection
 //! would prove nothing: the kernel of a frozen process still accepts it.
+//!
+//! The query is for the TXT record `_tidegate` of the zone, by UDP, at the member's `addresses` and
+//! at its gossip address. So all name servers need the same port, and behind a NAT without
+//! hairpinning, `bind` has to include the gossip address. An instance that starts and receives no
+//! member answers SERVFAIL for 3 s, and then lists only itself.
 
 use super::answer::{Fitness, NameMember};
 use super::reach::ReachReport;

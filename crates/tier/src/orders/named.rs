@@ -5,6 +5,9 @@
 //! Each member applies the drain to the addresses that it has for the name. When it sees that
 //! address change, it also moves the order. Members whose name servers disagree see no change, so
 //! they do not move it back and forth.
+//!
+//! While a name has two addresses, a new drain by that name is refused as ambiguous. If the name
+//! leaves DNS and another broker gets its address, a drain of that other broker replaces the first.
 
 use super::book::OrdersView;
 use super::resolve::{Decision, OrderRequest};

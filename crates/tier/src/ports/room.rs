@@ -2,6 +2,8 @@
 //!
 //! Each instance is judged alone, because a client may well come back to the one that closed it.
 //! All ports count, also where half of them are slow: those delay a client, but do not lock it out.
+//!
+//! The ports of closed connections, of other programs and of an old process are not seen.
 
 /// The ports of one instance towards one broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,6 +3,11 @@
 //! All members decide alike: a client's position on the scale of `percent` follows from its client
 //! id alone. So it stays the same on every instance, after a restart, and when a share grows or
 //! shrinks.
+//!
+//! The position of a client without a client id follows from its address and port, and on a `tcp`
+//! listener from its address. Rules see the first 256 bytes of a client id and the first 128 of
+//! other names, so a longer one matches only patterns that end in `*`. Limits per source and
+//! `admission.handshakes_per_second` apply before a rule is chosen, in the listener's own pool.
 
 pub mod list;
 pub mod reach;

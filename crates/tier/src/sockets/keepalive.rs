@@ -7,6 +7,9 @@
 //!
 //! So each socket waits in its worker's [`KeepaliveQueue`], and [`KeepaliveTiming`] says what
 //! happens in its turn.
+//!
+//! A probe can wait for 2.5 s at 10 000 connections, and for about 30 s from 120 000 on. A dead
+//! peer is found that much later, and a NAT gets its packet that much later.
 
 use crate::closing::down::{HostReading, Unacknowledged};
 use std::collections::{BTreeMap, VecDeque};

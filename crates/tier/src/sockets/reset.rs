@@ -3,6 +3,10 @@
 //! An orderly close keeps the local port in `TIME_WAIT` for a minute, so a fleet that a firewall
 //! has reset would find none when it returns. But after a reset the broker's next write fails, and
 //! it drops what it has not read yet. Delivery matters more than the port.
+//!
+//! So the ports of clients that are reset just after a packet, or while their broker may owe them
+//! an answer, stay taken for a minute. With over half of the ports in use, some of those clients
+//! cannot return until then, unless `net.ipv4.tcp_tw_reuse` is 1.
 
 use std::time::Duration;
 

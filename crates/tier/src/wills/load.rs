@@ -4,6 +4,9 @@
 //! A return is late if it is reported after the broker has ended the hold. Such a hold has cost
 //! datagrams and saved no will. A hold that is lost without any report proves nothing: its client
 //! may have gone to another balancer.
+//!
+//! Under load, `empty`, `level` and `kick` slow down. Shutdowns, upgrades and the removal of a pool
+//! have a deadline, so they close some clients without a hold.
 
 use std::time::{Duration, Instant};
 

@@ -16,6 +16,13 @@
 //! evidence, because devices may share it. It matches only a connection that came after the close
 //! began and found no hold of its own, and it cancels one will.
 //!
+//! A will can still follow its client's return. The client may return without a will and as another
+//! tenant, or with a new id while its will is not retained. The holder may be cut off from the
+//! tier, or stall while the client returns as another tenant or twice with a new id. Either member
+//! may be killed while the return is reported, or the report may be lost while the new member
+//! stalls for over 6 s. And a client with a delayed will may return to another cluster of brokers
+//! between the end of the hold and that of the delay.
+//!
 //! Reading order: [`ClosedClient::ending`] (this rule), [`table`] (the holds of one instance),
 //! [`filter`] (what it publishes about them), [`holders`] (which members to query), [`load`] (how
 //! many closes get a hold).

@@ -2,6 +2,9 @@
 //!
 //! A comeback can be lost, or reach a member that does not know the holder. So the members are
 //! asked for a client before its will is published.
+//!
+//! A member that does not answer delays the will by about 6 s. A shutdown waits for that, too,
+//! within `drain.timeout`.
 
 use super::Holds;
 use crate::goodbye::Returns;

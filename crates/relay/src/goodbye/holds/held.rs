@@ -2,6 +2,11 @@
 //!
 //! Nothing is acknowledged, so a broker sends messages with QoS 1 and 2 again when the client is
 //! back.
+//!
+//! Two kinds of message would be lost, so the first one ends the hold with the will. One has QoS 0
+//! and is for a persistent session, for which the broker might have queued it. The other is for a
+//! clean session that has subscribed to nothing: the broker has then subscribed it, perhaps to a
+//! share group in which another client could have had the message.
 
 use super::HoldTicket;
 use crate::goodbye::broker_socket::{BrokerInput, BrokerSocket, LostMessages};

@@ -3,6 +3,10 @@
 //! A device may sleep, a broker's host may pause, and a subscriber may read very slowly, for as
 //! long as the client's keep-alive allows. So the defaults of `tcp_keepalive` and `slow_timeout`
 //! close neither side before that has run out. Values that the operator has set apply as they are.
+//!
+//! A client that does not read stays if its broker reads nothing either, because its pings cannot
+//! get through. If more than `socket_buffer` waits for a device that answers nothing, the kernel
+//! gives up after about 15 minutes (`net.ipv4.tcp_retries2`), whatever the keep-alive is.
 
 use super::Relay;
 use crate::reactor::Side;
