@@ -119,7 +119,7 @@ async def test_each_host_gets_a_certificate_and_renews_it_while_another_is_down(
     bed.write("acme.env", settings + "LEGO_CA_CERTIFICATES=/tier/pebble.pem\n")
     if is_delegated:
         for host in hosts:
-            host.append(example("guide/3-*", "[name_server]") + example(PAGE, "CNAME"))
+            host.append(example("name.md", "[name_server]") + example(PAGE, "CNAME"))
     await start_tier(hosts)
 
     serials: list[str] = []

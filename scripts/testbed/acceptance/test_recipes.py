@@ -64,7 +64,7 @@ def follow_the_guide(host):
     consumers = example(RECIPES, "[pools.consumers]")
     host.edit(r'^name = "mqtt"\n', r"\g<0>" + re.search(r"rules = .*\n", consumers)[0])
     host.append(consumers[consumers.index("[pools.consumers]") :].replace(":1883", ":1884") + pool_settings)
-    host.append(example("guide/3-*", "[name_server]"))
+    host.append(example("name.md", "[name_server]"))
     host.append(example("guide/6-*", "client_ca"))
     host.append(example("guide/7-*", "[log]"))
     host.append(example("guide/7-*", "mqtt-ws"))

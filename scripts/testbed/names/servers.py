@@ -98,7 +98,7 @@ async def death(world: World) -> bool:
     """Each instance in turn is killed, frozen, and dies with its host. Compares the time that a client with one address loses."""
     tier, results = world.tier, []
     for kind in ("killed", "frozen", "silent"):
-        # Otherwise the earlier kinds would add to Unbound's time-outs, as docs/limitations.md describes.
+        # Otherwise the earlier kinds would add to Unbound's time-outs, as docs/name.md describes.
         await dns.flush_unbound_servers(world.folder)
         lost_s = dict.fromkeys(itertools.product((ZONE, STATIC_NAME), RESOLVERS), 0.0)
         for instance, host in enumerate(tier.hosts):

@@ -2,9 +2,8 @@
 //! instance fuller.
 //!
 //! Every seed plays a generated [`Scenario`] with both. A seed that is worse with the name is
-//! played again, with all addresses in exactly those answers that an [`Exception`] of
-//! docs/limitations.md covers. Then it has to pass, so an exception does not excuse the rest of a
-//! run.
+//! played again, with all addresses in exactly those answers that an [`Exception`] covers. Then it
+//! has to pass, so an exception does not excuse the rest of a run.
 
 use super::scenario::{DURATION, FaultKind, Habit, Scenario};
 use super::tier::{Load, STEP, Tier, address};
@@ -32,7 +31,7 @@ const NOTICE_TIME: Duration = Duration::from_secs(5);
 /// unreachable, and the time after which that shows at the latest.
 const HIDDEN_NOTICE: (u32, Duration) = (32, Duration::from_secs(30));
 
-/// The rows about the name in the table of exceptions.
+/// The known costs of the name. docs/name.md lists those that an operator can act on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Exception {
     /// A resolver keeps an answer for a TTL. It lacks an instance that has just returned, or one
