@@ -62,7 +62,7 @@ impl Measure {
     }
 }
 
-/// The rows of docs/limitations.md that a seed has needed.
+/// The cases of docs/limitations.md that a seed has needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Exception {
     TwoLogins,
