@@ -1,5 +1,8 @@
 //! Has all members load their changed files before a `kick`. A closed device is back within
 //! milliseconds, at any instance, so none may close before all have the new lists.
+//!
+//! If a file has an error or is not complete in time, the `kick` goes on. That does not change the
+//! exit code, so scripts have to read `warnings`.
 
 use super::backend::AdminBackend;
 use std::collections::BTreeMap;

@@ -1,5 +1,9 @@
 //! The listeners that accept clients now, and removed ones that still have clients. Their sockets
 //! are in `process::listener_set`, because they pass from process to process.
+//!
+//! The clients of a moved or renamed listener follow its new settings. A removed listener gets no
+//! more reloads: it keeps its `on_revoked`, the names of its revocation lists, and the entries of
+//! its `allow_file`.
 
 use arc_swap::{ArcSwap, Guard};
 use std::collections::HashSet;

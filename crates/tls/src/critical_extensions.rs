@@ -8,6 +8,10 @@
 //! Name constraints and the length of a path are left out altogether, because `clients::path`
 //! applies them in webpki's place. webpki would count a CA's certificate for its own next key
 //! towards that length.
+//!
+//! So these may be critical: `basicConstraints`, `keyUsage`, `extendedKeyUsage`, `subjectAltName`,
+//! `nameConstraints`, `cRLDistributionPoints`, `certificatePolicies`, and an `nsCertType` that
+//! allows the peer's side.
 
 use super::der::{self, SEQUENCE};
 use super::profile::{

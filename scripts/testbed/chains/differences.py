@@ -1,4 +1,4 @@
-"""The known differences from HAProxy. The manual has to name each of them."""
+"""The known differences from HAProxy. The manual has to name each of them, or for the rare ones the header of the verifier."""
 
 import hashlib
 import ssl
@@ -12,6 +12,7 @@ from .extensions import USAGES, Id, basic_constraints, netscape_type
 
 DOCS = Path(__file__).parents[3] / "docs"
 TESTING = "contributors/testing.md"
+VERIFIER = "../crates/tls/src/clients/mod.rs"
 UNSUPPORTED_CURVES = ("P-224", "secp256k1", "brainpoolP256r1", "Ed448")
 
 
@@ -168,22 +169,22 @@ TOLERANCES = (
 )
 
 LIMITS = (
-    Limit("limitations.md", "is marked as a CA", _is_marked_as_ca),
-    Limit("limitations.md", "an unknown critical extension", _below_root(_has_critical_policy_rule)),
-    Limit("certificates.md", "an `nsCertType` that allows TLS clients", _has_intermediate_of_other_type),
-    Limit("limitations.md", "an RSA-PSS key", _in_path(lambda each: each.key.kind.startswith("RSA-PSS"))),
+    Limit("certificates.md", "is marked as a CA", _is_marked_as_ca),
+    Limit("certificates.md", "an unknown critical extension", _below_root(_has_critical_policy_rule)),
+    Limit(VERIFIER, "critical `nsCertType` lacks `sslCA`", _has_intermediate_of_other_type),
+    Limit("certificates.md", "an RSA-PSS key", _in_path(lambda each: each.key.kind.startswith("RSA-PSS"))),
     Limit(
-        "limitations.md", "another curve than P-256, P-384, P-521 and Ed25519", _in_path(lambda each: each.key.kind in UNSUPPORTED_CURVES)
+        "certificates.md", "another curve than P-256, P-384, P-521 and Ed25519", _in_path(lambda each: each.key.kind in UNSUPPORTED_CURVES)
     ),
-    Limit("limitations.md", "SHA-224 or an unusual RSA-PSS salt", _below_root(_has_unusual_signature)),
-    Limit("limitations.md", "a certificate of X.509 v2", _below_root(lambda each: each.version == 2)),
-    Limit("limitations.md", "a date before 1970", _below_root(lambda each: each.years[0] < 1970)),
-    Limit("limitations.md", "a listed device's own signature is invalid or made with SHA-1", _has_bad_self_signature),
-    Limit("limitations.md", "has a repeated or malformed standard extension", _lists_malformed_ca_among_others, cause="does not start"),
-    Limit("limitations.md", "only its `nsCertType` marks it as a CA", _has_root_without_ca_flag, is_new=True),
+    Limit(VERIFIER, "SHA-224 or an unusual RSA-PSS salt", _below_root(_has_unusual_signature)),
+    Limit(VERIFIER, "a certificate of X.509 v2", _below_root(lambda each: each.version == 2)),
+    Limit(VERIFIER, "a date before 1970", _below_root(lambda each: each.years[0] < 1970)),
+    Limit(VERIFIER, "a listed device's own signature is invalid or made with SHA-1", _has_bad_self_signature),
+    Limit(VERIFIER, "has a repeated or malformed standard extension", _lists_malformed_ca_among_others, cause="does not start"),
+    Limit(VERIFIER, "only its `nsCertType` marks it as a CA", _has_root_without_ca_flag, is_new=True),
     Limit("access-control.md", "If a CA in `client_ca` has no list", _lists_ca_without_list, is_new=True, cause="does not start"),
-    Limit("limitations.md", "A broker's certificate has no `subjectAltName`", _is_broker_without_name),
-    Limit("limitations.md", "A broker has a P-521 key and only TLS 1.2", _is_broker_with_p521_and_tls_1_2),
+    Limit("certificates.md", "because the common name is ignored", _is_broker_without_name),
+    Limit("certificates.md", "A broker with a P-521 key needs TLS 1.3", _is_broker_with_p521_and_tls_1_2),
 )
 
 DIFFERENCES = (PARTIAL_CHAIN, PINNED_BROKER, OTHER_PATH, *TOLERANCES, *LIMITS)

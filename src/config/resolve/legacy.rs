@@ -1,5 +1,10 @@
 //! `tls.legacy_pool`: clients whose TLS tidegate cannot serve are passed through. Any client can
 //! pose as one, so this file also finds the keys that such a client would avoid.
+//!
+//! The pool takes what rustls refuses, instead of a list of old features. rustls answers the hello
+//! first. If that fails, its alert is dropped and the broker gets the original bytes. So a client
+//! cannot be passed through after a `HelloRetryRequest`, and one that only prefers a pre-shared key
+//! is terminated here. A client that fails only for the listener's `groups` or `alpn` is refused.
 
 use super::ConfigValue;
 use super::tls::verifies_clients;

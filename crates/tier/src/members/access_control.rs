@@ -4,6 +4,9 @@
 //! Unlike the fingerprints of a configuration, the digest holds no defaults, so members of
 //! different releases compare it. The digest of settings that a release has must therefore never
 //! change.
+//!
+//! The digest leaves out the entries of address lists, paths, server certificates, and the dates of
+//! revocation lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

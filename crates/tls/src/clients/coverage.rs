@@ -4,6 +4,11 @@
 //!
 //! Within a process, each list needs a successor, or it stays in force for as long as clients of
 //! its CA can get in. After a start there is nothing to compare with.
+//!
+//! That includes the list of a CA which `client_ca` has never had, because devices may send it as
+//! an intermediate. Such a list leaves only when `crl` names other files, or when all of
+//! `client_ca` is replaced at once. The list of a removed CA is still needed while its devices can
+//! reach a listed one, as by a cross certificate.
 
 use super::ca_history::{CaAccess, CaChange, CaHistory};
 use super::crl::{Crl, CrlContext};

@@ -3,6 +3,14 @@
 //! A list is verified with the key of its CA when it is read, and identified by that key: a renewed
 //! CA may have the same name and another key. The list of a CA that is not in `client_ca` is
 //! verified when a client first sends that CA's certificate as an intermediate.
+//!
+//! RFC 5280 lets a CA's new key revoke the certificates of its old one. That is not done, because
+//! two unrelated CAs of one name can use the same serial numbers. CAs that share a key also share a
+//! list, unless each name has a list of its own.
+//!
+//! If the list of a CA in `client_ca` has a damaged signature, its file is not used. A damaged list
+//! of another CA refuses all clients of that CA if it has a key identifier, and none if it has no
+//! key identifier. An instance that has verified the previous list keeps that one instead.
 
 use super::signed::SignedData;
 use crate::files::crl_content::CrlContent;

@@ -1,5 +1,20 @@
 //! How a listener verifies its clients: the CAs for each server name, and the certificates that
 //! these have revoked.
+//!
+//! Besides those in docs/certificates.md, these rare chains are refused although OpenSSL accepts
+//! them. `scripts/testbed/chains/differences.py` looks for their words here.
+//!
+//! - A signature with SHA-224 or an unusual RSA-PSS salt. The salt has to be as long as the hash.
+//! - An intermediate whose critical `nsCertType` lacks `sslCA`, or that is not of X.509 v3.
+//! - A chain with a certificate of X.509 v2, or with a date before 1970.
+//! - More than six intermediates, or more than two of one name. That limits the work for a client
+//!   that is not authenticated yet.
+//! - If a listed device's own signature is invalid or made with SHA-1. Every signature is verified.
+//! - A root of X.509 v3, if only its `nsCertType` marks it as a CA. RFC 5280 forbids it to sign,
+//!   and it cannot be told from a device's own certificate. Its name and key have to be signed
+//!   again with `CA:TRUE`.
+//! - If a certificate in `client_ca` has a repeated or malformed standard extension, its limits
+//!   cannot be read, and the whole file is refused. HAProxy serves the clients of the other CAs.
 
 use super::files::TlsFiles;
 use super::files::facts::CertificateFacts;

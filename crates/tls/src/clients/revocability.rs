@@ -1,5 +1,10 @@
 //! Reports what can be revoked: the lists that cover each CA of `client_ca`, and where a revocation
 //! would have no effect. Nothing here decides who gets in.
+//!
+//! The files do not show the CAs that only devices send, whether a CA has further partitions, or
+//! which key has signed a revoked device. So the warning about the list of an old key is harmless
+//! if all entries of the new key's list are of the new key. Any entry in a newer list of the old
+//! key ends that warning, even if a device is still on the wrong list.
 
 use super::crl::Crl;
 use super::path::{self, ListedCertificate};

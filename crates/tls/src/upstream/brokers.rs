@@ -1,4 +1,8 @@
 //! Verifies the certificates of brokers.
+//!
+//! A broker needs its name in `subjectAltName`, because rustls ignores the common name. A broker
+//! with a P-521 key and only TLS 1.2 fails: rustls offers no key exchange on that curve, so the
+//! broker may not use its key.
 
 use crate::clients::path::PathRefusal;
 use crate::clients::search::{PathSearch, with_key_of};

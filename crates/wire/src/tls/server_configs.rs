@@ -1,5 +1,9 @@
 //! Starts a TLS handshake with the listener's configuration that suits the `ClientHello`. The fuzz
 //! target uses the same code.
+//!
+//! rustls can neither confirm `max_fragment_length` nor choose where a record ends. So firmware may
+//! keep its large buffers, and with TLS 1.3, `wolfSSL` fails with a few lengths of the certificate
+//! chain.
 
 use super::rewritten_sni;
 use super::state::{TlsError, TlsState};

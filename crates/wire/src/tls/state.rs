@@ -7,6 +7,10 @@
 //! Invariant: rustls remembers how far it has read into bytes that it has not consumed, moves them
 //! in place, and indexes them in the next call, whatever that call is for. Every call must pass
 //! exactly the same bytes again, so they are stored in `UnreadBytes`.
+//!
+//! The unbuffered API lets connections share the thread's buffers. rustls has removed it for 0.24
+//! (rustls#2905), so an update has to rewrite this file, and measure the memory of an idle
+//! connection again.
 
 use super::first_flight::record_per_message;
 use super::info::TlsFacts;

@@ -1,5 +1,9 @@
 //! Withholds session tickets that would end a client's connection. A ticket only saves work, so in
 //! doubt the client gets none.
+//!
+//! A `wolfSSL` that was built with the middlebox mode looks like the libraries that accept a
+//! ticket, so it needs `tls.tickets = "off"`. With TLS 1.3, the ticket is sent with the CONNACK, so
+//! a test that ends after the handshake receives none.
 
 use crate::client_hello::ClientHello;
 use rustls::server::ProducesTickets;

@@ -3,6 +3,9 @@
 //! Networks become sorted ranges that neither overlap nor touch. A table over the leading bits
 //! narrows the binary search to two ranges if a million are spread over the address space, and to
 //! twenty steps if nearly all are close together.
+//!
+//! An address such as `::ffff:10.0.0.5` counts as IPv4, and `::/0` contains no IPv4 address. Unlike
+//! in HAProxy, an IPv4 entry matches neither its 6to4 addresses nor its IPv4-compatible one.
 
 use std::net::IpAddr;
 use std::ops::Sub;
