@@ -1,4 +1,10 @@
-"""Plays each finding of the search with the last release. One that passes there, or harms clients less, is a regression."""
+"""Plays each finding of the search with the last release. One that passes there, or harms clients less, is a regression.
+
+A measure of `conduct` has grown if the last release kept it within its bound, or if it is more than a tenth higher than there. For the
+other tests, it is not compared how the two versions fail. A simulation is replayed in the release's own source, so after a change of its
+generator the seed may mean another scenario there. The testbed takes an unoptimised binary of the release, which can fail a test in real
+time only because it is slow.
+"""
 
 import os
 import re

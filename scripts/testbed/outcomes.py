@@ -2,7 +2,7 @@
 
 Behind each tier, other clients are on a broker when it fails. So harm is measured against what really happened at each site, and the
 amounts are compared. The candidate may exceed the reference only by an `Allowance`: chance, which a second HAProxy gets as well, or an
-exception that the manual names. docs/contributors/testing.md lists those.
+documented exception.
 
 Two HAProxy do not get equal results either, so the comparison allows for chance:
 - The spread may be larger by 1 % of the mean, or by one connection for each instance. A gap from earlier events may remain if no placement
@@ -14,6 +14,14 @@ Two HAProxy do not get equal results either, so the comparison allows for chance
   stalled broker may get as many clients as least connections would send there.
 - A CONNECT that its client has given up may throw that client out once. Such CONNECTs and wrong passwords also leave gaps, because a
   balancer counts them for a while. With n of them behind HAProxy, the spread may be larger by three times the root of n.
+
+Only tidegate gets the exceptions, and the output has a line for each use:
+- The brokers may end less level after a stall, by the clients that arrived when the broker had answered nobody since a CONNECT that was 5 s
+  old. A client whose CONNECT that broker received is never excused.
+- A wait may be 20 ms longer in a tier of several instances, which agree on the brokers by claims.
+- A wait may be 1 s longer in a burst above `join_rate` to a broker that had less than 80 % of its share.
+- An attempt may cause two logins if the first broker closed without a CONNACK.
+- With zones, a broker may have up to 5 % more than its share, as `above` permits.
 """
 
 import enum

@@ -1,5 +1,8 @@
 //! Tests: large fleets with holds, which cost the most. The large ones take minutes and need
 //! optimisations, so only `scripts/sim.sh` runs them.
+//!
+//! No gate runs the tiers of a million, because their CPU costs are only modelled. Compare their
+//! output before and after a change of holds or planned closes.
 
 use super::devices::Device;
 use super::judge::{Finding, Verdict, busiest_second, judge};

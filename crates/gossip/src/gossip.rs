@@ -10,6 +10,9 @@
 //! It would resolve seeds itself, with the system's resolver and once a minute, so we call
 //! `gossip(addr)` with resolved addresses. Its task is restarted if it ends because of a bug or a
 //! bad message. Reading order: `run`, `supervise`, the sealed transport.
+//!
+//! To detect a failure within a second, chitchat would need ten rounds a second, which costs more
+//! than all the rest of the cluster.
 
 use super::datagram::{DatagramKind, RejectReason};
 use super::transport::ClusterTransport;

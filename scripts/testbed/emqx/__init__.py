@@ -1,5 +1,15 @@
 """tidegate in front of real EMQX nodes, which are containers of EMQX_IMAGE. `testbed.sh emqx` runs the scenarios with pytest.
 
+A planned close may cost no session and no acknowledged message, and no connected device may end marked as offline. With the defaults, each
+close of a device with a will publishes exactly one. With holds it publishes none, and EMQX has to show the device as connected meanwhile.
+
+EMQX itself can lose a message to a device whose session is moving. So tidegate may exceed HAProxy's count by one message in 100 moves, as
+far as chance explains that. Messages with QoS 0 and those for durable sessions have no such tolerance. Their tests send nothing between the
+order to stop and the close, because behind any proxy a close can lose the message that is in transit.
+
+Summed over the rounds of test_starts, no more right passwords may be denied than behind HAProxy, and no more wrong ones may get in while
+the nodes stop. For a short run, leave those 35 starts out with `--ignore scripts/testbed/emqx/test_starts.py`.
+
 nodes            the containers: their start, their API and their faults
 balancers        a tier with the files of `init --emqx`, and as many HAProxy
 devices          Paho and gmqtt clients, and the application that counts their messages and wills

@@ -1,4 +1,9 @@
-"""One instance at full size, in an emulated guest with Debian's kernel. docs/contributors/testing.md says how that differs from a site.
+"""One instance at full size, in an emulated guest with Debian's kernel.
+
+The guest differs from a site in three ways. All parties share one core, so workers never run at the same time, and rates are lowered: at
+most 200 connects or messages are under way, and `empty` closes 1000 clients a second. All packets cross loopback, with an MTU of 1500, no
+delay, and one input queue whose kernel thread gets priority. The kernel boots without most of its hardening, and its table of connections
+has the size for a host with 64 GiB.
 
 Two instances run with the files of `tidegate init`, 16 workers each and transparent huge pages. The first gets all clients, and as many
 `source_addresses` as keep two brokers within half of the local ports. The sysctls are Linux's defaults unless you pass --shipped-sysctls,

@@ -1,6 +1,10 @@
 //! Test: when the brokers' ports fail for a while, no client fares worse than it is sure to behind
 //! HAProxy with the same health check.
 //!
+//! A seed fails for what cannot happen behind HAProxy: a lost login or message, an old value of a
+//! sensor after its last one, a device that its own old attempt throws out, or a wrong password
+//! that gets in. The only excuse is for a client that only a starting broker could have served.
+//!
 //! Reading order: `timeline` (the faults), `fleet` (the clients), `haproxy` (the reference), `probe`
 //! (what the tier's health checks find), `scenario`, `judge`, and `predictions` (how the reference
 //! is checked).

@@ -14,6 +14,9 @@
 //! The limit sends nobody to a backup, and does not apply with affinity. The evidence needs the
 //! failed and the successful logins at one instance. Clients without a password count as having the
 //! same one, and passwords that are never used twice give no evidence.
+//!
+//! A smaller part than the even turn would let more clients in at their first attempt, but it left
+//! healthy brokers behind in the simulation.
 
 use crate::event::ClientKey;
 use crate::health::served::CredentialsKey;

@@ -4,6 +4,11 @@
 //! A client gets the best endpoint of this instance's zone, unless that already has its share of
 //! the tier's connections plus `above`. Then least connections chooses among all. So the tier stays
 //! level within this bound, wherever the clients are.
+//!
+//! The bound applies to each endpoint and not to the zone, so one that has just been added gets
+//! clients. In a burst, a client that would leave its zone waits for a claim, because the answers
+//! may show that the bound is higher. A lower weight for distant endpoints would make them uneven,
+//! and would not keep clients in their zone.
 
 use super::peers::{Activity, Peers};
 use super::row::Row;

@@ -4,6 +4,9 @@
 //! tier refuse the clients that it has just closed, until their holds expire. The limit is read for
 //! each connection when its turn comes, so it follows reloads and an adaptive budget, and a job
 //! that spans several pools is slow only for the clients of a limited one.
+//!
+//! Members publish the configured rates of their jobs, and each divides the limit by itself. Those
+//! reports name no pool, so jobs in different pools may slow each other more than necessary.
 
 use super::job::JobCause;
 use std::time::{Duration, Instant};

@@ -17,6 +17,10 @@
 //!
 //! The brake cannot follow clients that change their id, use enhanced authentication or connect to
 //! a `tcp` listener. They count as clients that stay away.
+//!
+//! Counts of connections would not do: a CONNECT that waits counts at its broker, and other clients
+//! come and fail meanwhile. Levelling has a further brake for clients that stay away, because only
+//! that job can stop without harm.
 
 use super::job::JobCause;
 use crate::wills::table::{EntryNumber, MOVE_TIME, MoveOutcome};

@@ -8,6 +8,8 @@
 //!
 //! A connection with traffic may be closed a few seconds later than an idle one, and four minutes
 //! later if the broker had stopped reading before its host failed.
+//!
+//! Each connection is tested, because a sample would prove nothing behind a NAT.
 
 use crate::endpoint::EndpointId;
 use crate::health::snapshot::{EndpointSnapshot, EndpointState};

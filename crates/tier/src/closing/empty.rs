@@ -3,6 +3,9 @@
 //! `tidegate empty` sends each member two things: a drain, which keeps new clients off the broker,
 //! and a request to close its connections. They travel separately, so either may arrive first, late
 //! or not at all. Without the drain, closed clients could return to the same broker.
+//!
+//! So a member closes only while it sees the drain itself. The request is not a field of the drain
+//! order, because the last release needs it as it is, and both ways would have to stay.
 
 use super::job::JobPhase;
 use crate::wills::ComebackStage;

@@ -16,6 +16,10 @@
 //!
 //! There is one [`Outlier`] per endpoint. Data about the whole pool is passed in as
 //! [`OutlierContext`].
+//!
+//! A full broker is ejected although its refusals are retried. Otherwise devices over a quota would
+//! use up the retries that good clients need. A broker on trial gets its whole share, because a
+//! client that it fails gets another broker, and silence limits one that hangs.
 
 use crate::backoff;
 use crate::event::{ClientKey, ConnectFailure};

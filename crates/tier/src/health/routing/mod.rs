@@ -5,6 +5,9 @@
 //! arrives at another. Members exchange nothing about it. They agree because they test the same
 //! links and weigh the result with the same counts of connections.
 //!
+//! The probe publishes instead of reading the cluster's list of nodes, because that list can be
+//! complete while no message is delivered.
+//!
 //! Reading order: `round` (which messages are sent, and which arrived), `groups` (what one round
 //! shows), `judge` (what several rounds show), `obstacles` (why a round shows nothing), `verdict`
 //! (the result).

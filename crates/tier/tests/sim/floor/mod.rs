@@ -6,6 +6,25 @@
 //! each instance if that is more. The dispatcher is left out where news can be late.
 //! After departures both references go on from the tier's state, because it is chance which brokers
 //! lose them.
+//!
+//! With late news, the bound is missed in rare cases, for four known causes:
+//!
+//! - The proxies get a head start. In the tier's state, their own counts can add up to a larger gap
+//!   than there is. If only some proxies then get clients, they fill more of the gap than a member
+//!   may. If all get clients, they overfill it. A member cannot know which it will be.
+//! - A member stalls while its claim is being answered. The others cannot tell whether it has
+//!   filled their parts.
+//! - Records are old. With 100 ms between members, a broker still looks emptier when it has caught
+//!   up. Over a broken path, records are a second old, while a member that reaches all others gets
+//!   prompt answers and fills their parts.
+//! - Weights differ, and no record arrives. An unfinished round can then look like a gap, so about
+//!   one start in a thousand ends a few connections less level. A new seed can therefore fail
+//!   `the_shares_of_all_members_add_up_to_the_gaps`.
+//!
+//! Three remedies were rejected. If a member chose by its own counts after the first late claims, a
+//! tier in one network would become uneven after each stall. If it did so only up to the known gap,
+//! several members with bursts would overfill the gap. If it went on filling a gap of more than 64
+//! beyond its part, slowly enough for the others to see it, chains of members would overfill it.
 
 mod networks;
 mod references;
@@ -322,7 +341,7 @@ fn explain(generate: fn(u64) -> Scenario, failed: &[u64], misses: fn(&Outcome) -
     )
 }
 
-/// With late news, no rule holds the bound for every seed: see docs/contributors/design.md.
+/// With late news, no rule holds the bound for every seed: see the head of this file.
 #[expect(clippy::print_stdout, reason = "the report of a test")]
 fn assert_only_listed_seeds_miss(seeds: &Seeds, generate: fn(u64) -> Scenario, failed: Vec<u64>) {
     let new: Vec<_> = failed.iter().copied().filter(|seed| !seeds.known.contains(seed)).collect();
