@@ -6,7 +6,6 @@ import itertools
 import json
 import re
 import ssl
-from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
@@ -36,7 +35,6 @@ class Lab:
             self._brokers[host] = Broker([host], folder, [f"password_file {folder}/passwords", *bridge])
         self._devices: list[asyncio.Task[None]] = []
         self._connected: set[int] = set()
-        self._logins: Counter[int] = Counter()
         self._stolen: Process | None = None
         self._with_open_listeners: dict[Path, str] = {}
         # What has happened before the first command of a section, by its heading.
@@ -44,16 +42,14 @@ class Lab:
             "Connect clients": self._connect_devices,
             "Discover brokers by DNS": self._set_pool,
             "High availability with DNS round-robin": self._list_brokers_again,
-            "Built-in DNS failover": self._add_tables,
             "Require client certificates": self._add_device_listener,
             "Close the other listeners": self._remove_open_listeners,
-            "Serve old devices": self._restore_open_listeners,
-            "Change the configuration": self._add_tables,
-            "Add a WebSocket listener": self._add_tables,
+            "Change the configuration": self._restore_open_listeners_and_add_tables,
+            "Add a WebSocket listener": self._add_tables_and_reload,
             "Lock out a device": self._connect_stolen_device,
             "Take a broker out of service": self._stop_stolen_device,
             "Add a broker": self._add_broker,
-            "Remove a broker": self._remove_broker,
+            "Replace or remove a broker": self._remove_broker,
             "Give a broker more clients": self._set_pool,
             "Restart an instance": self._stop_instance,
             "Add an instance": self._add_instance,
@@ -104,7 +100,6 @@ class Lab:
             with contextlib.suppress(OSError):
                 connection = await Connection.open(await target.open(), fields)
                 self._connected.add(number)
-                self._logins[number] += 1
                 async for _ in connection.messages():
                     pass
                 self._connected.remove(number)
@@ -117,6 +112,10 @@ class Lab:
             with self._file(name).open("a") as file:
                 file.write("\n" + section.blocks["toml"].replace(INSTANCES["lb-1"], host))
 
+    async def _add_tables_and_reload(self, section: Section) -> None:
+        await self._add_tables(section)
+        await self._shell.output_of("tidegate reload --all")
+
     async def _add_device_listener(self, section: Section) -> None:
         (self._folder / "devices.cnf").write_text(section.blocks["ini"])
         await self._add_tables(section)
@@ -125,10 +124,11 @@ class Lab:
         self._with_open_listeners = {file: file.read_text() for file in map(self._file, INSTANCES)}
         self._edit_all(r'^\[\[listeners\]\]\nname = "mqtt"\n(?:.+\n)+', "")
 
-    async def _restore_open_listeners(self, _: Section) -> None:
+    async def _restore_open_listeners_and_add_tables(self, section: Section) -> None:
         for file, text in self._with_open_listeners.items():
             file.write_text(text)
         await self._shell.output_of("tidegate reload --all")
+        await self._add_tables(section)
 
     async def _connect_stolen_device(self, _: Section) -> None:
         """mosquitto_sub reconnects by itself."""
@@ -206,11 +206,7 @@ class Lab:
 
     async def _log_as_json_and_kick(self, section: Section) -> None:
         self._edit_all(r"^\[log\]\n.*\n", section.blocks["toml"])
-        # A connection keeps the level of the access log with which it began.
         await self._shell.output_of("tidegate reload --all")
-        logins = self._logins[9]
-        await self._shell.output_of("tidegate kick meter-9")
-        await until(lambda: self._logins[9] > logins, SETUP_TIMEOUT_S)
         await self._shell.output_of("tidegate kick meter-9")
 
     async def _crash_instance(self, _: Section) -> None:
