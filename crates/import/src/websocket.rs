@@ -1,5 +1,8 @@
 //! What HAProxy and NGINX do with the request for a WebSocket without being told, and tidegate only
 //! with a setting.
+//!
+//! Brokers still get a client's `Authorization`, `Cookie`, `Origin` and `User-Agent`, and behind
+//! HAProxy its `Host` (`ws.headers`). Requests may be as large as before (`ws.headers_bytes_max`).
 
 use crate::ledger::Statement;
 use crate::model::DraftListener;

@@ -3,6 +3,11 @@
 //! The source's addresses belong to the former host, and `--tier` names one address for each new
 //! host. If the source has several, they keep networks apart, so only one of them moves there. The
 //! listeners of an inner network must not appear at the address of all clients.
+//!
+//! The address that moves is the wildcard address, or else a public one, or else a private one. An
+//! address that `--tier` names moves, too. None moves if the choice is unclear, as between two
+//! private ones. The wildcard address of the other IP version stays. In a tier on loopback, all
+//! listeners move.
 
 use super::host::{HostAddress, is_private};
 use std::collections::HashSet;

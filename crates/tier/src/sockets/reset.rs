@@ -7,6 +7,12 @@
 //! So the ports of clients that are reset just after a packet, or while their broker may owe them
 //! an answer, stay taken for a minute. With over half of the ports in use, some of those clients
 //! cannot return until then, unless `net.ipv4.tcp_tw_reuse` is 1.
+//!
+//! A reset that is passed on has costs. TCP does not repeat a lost one, so the broker may only
+//! notice at the end of the client's keep-alive. Messages with QoS 0 get no answer, so a broker
+//! that has left them unread for over a second may drop them, as behind HAProxy. Rarely, a reset
+//! also loses a DISCONNECT, if older messages were still on their way to the client. The broker
+//! then publishes the will.
 
 use std::time::Duration;
 
