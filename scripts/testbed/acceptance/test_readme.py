@@ -151,7 +151,7 @@ async def reader(bed: Bed, has_namespace: bool, request: pytest.FixtureRequest) 
     else:
         await bed.mosquitto("127.0.0.1")
     own = ["--no-daemon", "--conf-file=/dev/null", f"--listen-address={DNS}", "--bind-interfaces", "--no-resolv", "--no-hosts"]
-    bed.start("dnsmasq", "dnsmasq", *own, "--local=/internal/", "--host-record=brokers.internal,tidegate.internal,127.0.0.1")
+    bed.start("dnsmasq", "dnsmasq", *own, "--local=/internal/", "--host-record=tidegate.internal,127.0.0.1")
     await eventually(lambda: listens(DNS, 53))
     async with bash.shell(bed.folder, Path(os.path.realpath(binary())), bed.write("resolv.conf", f"nameserver {DNS}\n")) as shell:
         yield Reader(shell, has_emqx)
@@ -159,7 +159,7 @@ async def reader(bed: Bed, has_namespace: bool, request: pytest.FixtureRequest) 
 
 async def watch_a_will(reader: Reader, init: str, holds: bool = True) -> None:
     """Plays the first recipe with the files that this command writes. Without `holds`, it leaves out the line that turns them on."""
-    (first, *start), (*clients, stop, wait, why), (crash, pause, why_again, end) = steps_of(TRIAL)
+    (first, *start), (*clients, stop, wait, why), (proof, crash, pause, why_again, end) = steps_of(TRIAL)
     start = [command for command in start if holds or "goodbye.hold" not in command]
     wills_at_stop = 0 if holds else 1
     for command in (init, *(command.replace(first.split()[2], init.split()[2]) for command in start)):
@@ -178,6 +178,7 @@ async def watch_a_will(reader: Reader, init: str, holds: bool = True) -> None:
     # The instance has exited, so a will would have come before this message.
     await reader.see_published("after the stop")
     assert reader.screen.count("offline") == wills_at_stop
+    assert ('will="held"' in await reader.type(proof)) == holds
 
     await reader.type(crash)
     await reader.type(pause)
@@ -190,9 +191,9 @@ async def watch_a_will(reader: Reader, init: str, holds: bool = True) -> None:
     reader.screen.clear()
 
 
-async def serve_tls_by_dns(bed: Bed, reader: Reader, names: str) -> None:
+async def serve_tls_by_dns(bed: Bed, reader: Reader, name: str) -> None:
     def named(text: str) -> str:
-        return re.sub(r"\w+\.internal", "localhost", text) if names == "localhost" else text
+        return text.replace("localhost", name)
 
     bed.write("tidegate.toml", reader.adapted(named(*blocks(DISCOVERY, "toml"))))
     ((*start, client, pools, stop),) = steps_of(DISCOVERY)
@@ -211,7 +212,7 @@ async def test_the_recipes_of_the_readme_work_in_a_row_and_show_a_will_only_afte
     await watch_a_will(reader, steps_of(TRIAL)[0][0])
     await watch_a_will(reader, on_loopback)
     await reader.type(reader.adapted(on_three_hosts))
-    await serve_tls_by_dns(bed, reader, "as_written")
+    await serve_tls_by_dns(bed, reader, "tidegate.internal")
 
 
 async def test_without_its_hold_the_first_recipe_shows_a_will_after_the_stop_too(reader: Reader) -> None:
