@@ -71,7 +71,9 @@ pub enum LoginEnd {
     /// The connection closes in order.
     Close,
     /// A reset follows when the wait for the CONNACK is over. A frozen broker then drops the
-    /// CONNECT unread, which would otherwise take over the client's next session.
+    /// CONNECT unread, which would otherwise take over the client's next session. That needs a
+    /// broker that asks for its peer's address before it reads. NATS does not, and with a PROXY
+    /// header, neither do `VerneMQ` and Mosquitto 2.1.
     Reset,
 }
 

@@ -1,4 +1,4 @@
-//! The table of docs/failover.md, and its limits.
+//! What follows each kind of failed attempt, and the limits of that.
 
 use super::*;
 use AttemptEnd::{
