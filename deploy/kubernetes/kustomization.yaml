@@ -18,7 +18,7 @@ resources:
 labels:
   - pairs: {app.kubernetes.io/part-of: tidegate}
 images:
-  - {name: tidegate, newName: tidegate, newTag: "0.8.0"}
+  - {name: tidegate, newName: tidegate, newTag: "0.9.0"}
 # The name contains a hash of the file, so a changed file causes a rolling update.
 configMapGenerator:
   - name: tidegate
