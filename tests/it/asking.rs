@@ -118,6 +118,25 @@ async fn a_refused_certificate_is_named_as_unverified() {
 }
 
 #[tokio::test]
+async fn refused_certificates_with_one_name_hide_no_other_end() {
+    let site = Site::start(MTLS, "").await;
+    let (own, stranger) = (site.ca.numbered_client("meter-7", 1), Authority::new());
+    drop(site.login(&TLS13, &own, &own).await.unwrap());
+    site.logged("cn", "meter-7").await;
+    let other = stranger.numbered_client("pump", 2);
+    assert!(site.login(&TLS13, &other, &other).await.is_none());
+    for serial in 0x100..=0x170 {
+        let forged = stranger.numbered_client("meter-7", serial);
+        assert!(site.login(&TLS13, &forged, &forged).await.is_none());
+    }
+    site.logged("unverified_serial", "0170").await;
+    let why = site.run("why meter-7");
+    assert!(why.contains(", certificate meter-7, serial 01"), "{why}");
+    let why = site.run("why 127.0.0.0/8");
+    assert!(why.contains("unverified certificate pump"), "{why}");
+}
+
+#[tokio::test]
 async fn a_certificate_finds_its_device_and_closes_nothing() {
     let site = Site::start(MTLS, "").await;
     let own = site.ca.numbered_client("meter-7", 0x1234);

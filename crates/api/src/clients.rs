@@ -356,15 +356,22 @@ pub fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> 
 }
 
 /// Each instance has left room for the earlier ends of a client that fails again and again. The
-/// failures at all instances together must not take that room.
+/// failures at all instances together must not take that room, so their oldest go first.
 fn drop_repeated_ends(clients: &mut Vec<Value>, limit: usize) {
     let mut places = AnswerPlaces::new(limit);
-    clients.retain(|client| {
-        let text = |value: &Value| value.as_str().map(str::to_owned);
-        let Some(reason) = text(&client["ended"]["reason"]) else { return true };
-        let id = text(&client["client_id"]).filter(|id| !id.is_empty());
-        places.take((id.or_else(|| text(&client["serial"])), reason))
-    });
+    let mut spare = Vec::new();
+    for (index, client) in clients.iter().enumerate() {
+        let Some(reason) = client["ended"]["reason"].as_str() else { continue };
+        let names = ["client_id", "serial", "unverified_common_name"];
+        let name = names.iter().find_map(|key| client[key].as_str().filter(|it| !it.is_empty()));
+        if !places.take((name, reason)) {
+            spare.push(index);
+        }
+    }
+    let excess = clients.len().saturating_sub(limit);
+    for index in spare.into_iter().rev().take(excess) {
+        clients.remove(index);
+    }
 }
 
 #[cfg(test)]
@@ -466,6 +473,7 @@ mod tests {
         let query = ClientQuery { limit: 10, ..ClientQuery::default() };
         let all = merge(json!({ "clients": [end("endpoint_closed", 60)] }), &others, &query);
         assert_eq!(all["clients"].as_array().unwrap().last(), Some(&end("endpoint_closed", 60)));
+        assert_eq!(all["clients"].as_array().unwrap().len(), 10);
         assert_eq!(all["is_cut"], true);
     }
 

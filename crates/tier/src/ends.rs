@@ -14,8 +14,8 @@ use std::time::Instant;
 /// So many ends with one [`EndKeys::repetition`] are not yet frequent.
 const REPETITIONS_USUAL: usize = 4;
 
-/// A client or an address has many ends if they take more than one in this many places.
-const MANY_PART: usize = 8;
+/// The ends of an address are frequent if they take more than one in this many places.
+const ADDRESS_PART: usize = 8;
 
 /// Ends of one client for one reason take at most one in this many places of an answer. A hundred
 /// failed attempts would otherwise hide how the last good connection has ended.
@@ -105,13 +105,18 @@ impl<T> EndMemory<T> {
         let count = self.entries.len() - self.places;
         let earlier = &mut self.entries[..count];
         let places = self.places;
-        let many = places.div_ceil(MANY_PART);
-        // A client in a loop goes first, or it would displace its neighbours at its address. But a
-        // loop with ever new ids shows only by its address, and must not cost others their ends.
+        let many = places.div_ceil(ADDRESS_PART);
+        let mut by_address = KeyCounts::default();
+        for entry in &*earlier {
+            *by_address.entry(entry.keys.address).or_default() += 1;
+        }
+        let is_busy = |keys: EndKeys| by_address[&keys.address] > many;
+        // Clients in a loop go first, or they would displace their neighbours at their address. A
+        // loop with ever new ids shows only by its address, and must cost other addresses nothing.
         let frequent = [
-            keep_latest(earlier, places, many.max(REPETITIONS_USUAL), |keys| keys.repetition),
-            keep_latest(earlier, places, many, |keys| keys.address),
-            keep_latest(earlier, places, REPETITIONS_USUAL, |keys| keys.repetition),
+            keep_latest(earlier, places, REPETITIONS_USUAL, |keys| keys.repetition, is_busy),
+            keep_latest(earlier, places, many, |keys| keys.address, is_busy),
+            keep_latest(earlier, places, REPETITIONS_USUAL, |keys| keys.repetition, |_| true),
         ];
         for entry in earlier.iter_mut().rev().filter(|entry| entry.is_kept).skip(places) {
             entry.is_kept = false;
@@ -130,6 +135,7 @@ fn keep_latest<T>(
     places: usize,
     usual: usize,
     key: impl Fn(EndKeys) -> u64,
+    may_forget: impl Fn(EndKeys) -> bool,
 ) -> Option<Instant> {
     let mut counts = KeyCounts::with_capacity_and_hasher(entries.len(), BuildHasherDefault::new());
     // An end's rank is the number of later ones with its key.
@@ -149,7 +155,7 @@ fn keep_latest<T>(
     let kept_max = first_without_room.max(usual);
     let mut latest = None;
     for (entry, rank) in entries.iter_mut().rev().filter(|entry| entry.is_kept).zip(ranks) {
-        if rank >= kept_max {
+        if rank >= kept_max && may_forget(entry.keys) {
             entry.is_kept = false;
             latest = latest.or(Some(entry.at));
         }
@@ -261,6 +267,14 @@ mod tests {
         (0..10_000).for_each(|_| fixture.end(NOISE, 1));
         assert_eq!(fixture.known(0..NOISE), clients().rev().collect::<Vec<_>>());
         assert_eq!(fixture.memory.reach().since, fixture.start);
+    }
+
+    #[test]
+    fn many_clients_in_a_loop_displace_no_neighbour_at_their_address() {
+        let mut fixture = Fixture::new();
+        (0..20).for_each(|client| fixture.end(client, 1));
+        (0..10_000).for_each(|number| fixture.end(NOISE + number % 8, 1));
+        assert_eq!(fixture.known(0..NOISE).len(), 20);
     }
 
     #[test]

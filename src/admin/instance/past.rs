@@ -9,6 +9,15 @@ use tidegate_runtime::clock::{now, wall_time};
 use tidegate_tier::ends::{AnswerPlaces, EndReach};
 use tidegate_tier::sort::SharedSort as _;
 
+/// What makes ends alike, so that they take only a part of an answer.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Repetition {
+    /// One client with one close reason.
+    Client(u64),
+    /// Anybody can send certificates with a device's name, from any number of addresses.
+    RefusedName(String),
+}
+
 /// Up to `limit` ended connections that match, the latest first, and whether more match.
 pub(super) fn ended_clients(
     workers: &[WorkerSlot],
@@ -22,10 +31,11 @@ pub(super) fn ended_clients(
         let mut places = AnswerPlaces::new(limit);
         registry.scan_ended(clock, |connection| {
             if let Some(ending) = connection.ending().filter(|_| matches(connection)) {
-                // Anybody can send certificates with a device's name, so they all count as one.
-                let is_claimed = connection.certificate().unverified_serial.is_some();
-                let repetition = (!is_claimed).then(|| connection.repetition_key(ending.reason));
-                if places.take(repetition) {
+                let repetition = match connection.certificate().unverified_common_name {
+                    Some(name) => Repetition::RefusedName(name.to_owned()),
+                    None => Repetition::Client(connection.repetition_key(ending.reason)),
+                };
+                if places.take(repetition.clone()) {
                     found.push((ending.at, repetition, view(connection)));
                 }
             }
@@ -35,7 +45,7 @@ pub(super) fn ended_clients(
     }
     found.order_by_key(|(at, ..)| Reverse(*at));
     let mut places = AnswerPlaces::new(limit);
-    found.retain(|(_, repetition, _)| places.take(*repetition));
+    found.retain(|(_, repetition, _)| places.take(repetition.clone()));
     (found.into_iter().map(|(.., client)| client).collect(), is_cut || places.is_cut())
 }
 
