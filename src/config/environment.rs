@@ -5,6 +5,7 @@
 //! tried on files that do not exist yet.
 
 use super::memory_source::{MemorySource, read_text};
+use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrIn;
 use rustix::process::{Resource, getegid, geteuid, getgroups, getrlimit};
 use std::fs::Metadata;
@@ -69,7 +70,7 @@ pub trait Environment {
         None
     }
 
-    /// The addresses of this host's interfaces, except loopback and link-local ones.
+    /// The addresses of this host's running interfaces, except loopback and link-local ones.
     fn interface_addresses(&self) -> Vec<IpAddr> {
         Vec::new()
     }
@@ -233,7 +234,9 @@ impl Environment for System {
 
     fn interface_addresses(&self) -> Vec<IpAddr> {
         let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-        let addresses = interfaces.filter_map(|interface| {
+        // An idle bridge, such as Docker's, has its address before the host's network is up.
+        let running = interfaces.filter(|one| one.flags.contains(InterfaceFlags::IFF_RUNNING));
+        let addresses = running.filter_map(|interface| {
             let address = interface.address?;
             if let Some(ip) = address.as_sockaddr_in().map(SockaddrIn::ip) {
                 return (!ip.is_link_local()).then_some(IpAddr::V4(ip));
