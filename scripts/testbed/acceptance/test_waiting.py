@@ -335,12 +335,20 @@ async def distant(bed, host, broker_host, delay_s):
 
 
 async def test_sensors_that_share_an_id_and_come_more_often_than_a_login_takes_lose_no_value(bed, mosquitto, recorder):
-    """They come for so long that the later ones cannot wait for their predecessors."""
+    """They come for so long that the later ones cannot wait for their predecessors.
+
+    Every second one sends no DISCONNECT, behind which the broker would ignore a second copy of its message.
+    """
     sensors = 600
     await distant(bed, B, A, delay_s=0.03)
     await until_up(await bed.tidegate(config(B)), 1)
     for number in range(sensors):
-        publish_with_paho(LB, number, 21, "shared")
+        if number % 2:
+            with socket.create_connection((LB, 1883)) as sensor:
+                message = Message(f"values/{LB}/{number}", b"21")
+                sensor.sendall(mqtt.connect(Connect("shared")) + mqtt.publish(Connect.version, message, 0))
+        else:
+            publish_with_paho(LB, number, 21, "shared")
         await asyncio.sleep(0.025)
     await asyncio.sleep(SENSOR_WAIT_S + 1)
     arrived = sum(map(len, recorder.of(LB, sensors)))

@@ -28,7 +28,8 @@ pub const LAST_CHANCE: Duration = Duration::from_millis(500);
 ///
 /// Such a connection sends its packets with its CONNECT, as through a plain proxy. They would
 /// otherwise follow a round trip after the login, when the next login may have ended the session.
-/// No second broker gets the packets of a client that has closed, so none arrives twice.
+/// A second broker gets them only if the first has closed unread, which is assumed of a reset within
+/// 100 ms. So a message can arrive twice only if a broker crashes in the middle of that login.
 pub fn may_be_overtaken(waited: Duration) -> bool {
     waited + FAILED_AFTER + LAST_CHANCE >= LAST_ATTEMPT_AFTER
 }

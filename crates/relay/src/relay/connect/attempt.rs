@@ -65,6 +65,9 @@ impl<D: Dialer> Attempt<'_, D> {
         let SearchingClient { pool, settings, .. } = self.searcher;
         let unread = |kind: ConnectFailure| (AttemptEnd::before_connect(kind), kind.into());
         let opened = self.open(limits).await;
+        if matches!(opened, Err(ConnectFailure::TcpRefused)) {
+            pool.api_checks.record_stop(self.started.into_std());
+        }
         let mut link = opened.map_err(unread)?;
         let mut waited = Duration::ZERO;
         if limits.attempts.has_met_closed_port() || pool.api_checks.are_for_all(self.started) {

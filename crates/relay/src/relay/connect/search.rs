@@ -398,9 +398,6 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         let endpoint = slot.endpoint();
         let kind = failure.kind;
         let mut is_of_client = false;
-        if end == AttemptEnd::TcpRefused {
-            pool.api_checks.record_stop(started.into_std());
-        }
         match end {
             AttemptEnd::ClientLeft => return self.record_abandoned(&slot, started, false),
             AttemptEnd::Reset if step == NextStep::RetrySameBroker => {}
