@@ -54,12 +54,21 @@ pub(crate) fn report_container_names(config: &mut DraftConfig<'_>) {
 }
 
 /// Whether a host is a name without a domain, as the services of Compose are, or in a domain of
-/// Docker, Podman or Kubernetes.
+/// Docker, Podman or Kubernetes. That includes Swarm's `tasks.SERVICE`, and a name that ends with a
+/// network or service such as `site_default` or `emqx-headless`, which no top-level domain is like.
 fn is_container_name(host: &str) -> bool {
-    const DOMAINS: [&str; 5] =
-        [".docker.internal", ".containers.internal", ".dns.podman", ".svc", ".cluster.local"];
+    const DOMAINS: [&str; 6] = [
+        ".docker.internal",
+        ".containers.internal",
+        ".dns.podman",
+        ".svc",
+        ".cluster.local",
+        ".default",
+    ];
     let is_name = host.parse::<IpAddr>().is_err() && !host.contains('$');
-    is_name && (!host.contains('.') || DOMAINS.iter().any(|domain| host.ends_with(domain)))
+    let Some((rest, last)) = host.rsplit_once('.') else { return is_name };
+    let is_service = rest == "tasks" || last.contains(['_', '-']) && !last.starts_with("xn--");
+    is_name && (is_service || DOMAINS.iter().any(|domain| host.ends_with(domain)))
 }
 
 /// A program on the old host comes from another address than loopback when it connects to a new one.
