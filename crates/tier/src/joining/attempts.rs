@@ -48,6 +48,8 @@ pub struct Attempts {
     /// The brokers that are full, and so would fail in the next round, too.
     full: Vec<EndpointId>,
     allows_last_resort: bool,
+    /// The open attempt has ended at the check of the broker's API.
+    has_met_closed_api: bool,
     /// A TCP connect has timed out, as at a broker whose listen queue is full. Its health checks
     /// fail as well, so the client goes on waiting when the pool has no broker.
     pub outlasts_stall: bool,
@@ -110,9 +112,16 @@ impl Attempts {
         self.allows_last_resort || self.was_refused()
     }
 
+    /// The broker's API has closed, so the attempt ends without a CONNECT. That costs none of the
+    /// client's attempts, because the broker may be working, and its API be back in a moment.
+    pub const fn record_closed_api(&mut self) {
+        self.has_met_closed_api = true;
+    }
+
     /// Records a failed attempt, and the step that follows it.
     pub fn record(&mut self, broker: EndpointId, end: AttemptEnd, step: NextStep) {
         self.ends.push((broker, end));
+        let is_tried = !std::mem::take(&mut self.has_met_closed_api);
         if step == NextStep::RetrySameBroker {
             // Other brokers may be restarting, too, and one of them may be back sooner.
             return self.excluded.retain(|excluded| {
@@ -122,7 +131,7 @@ impl Attempts {
         }
         // A refused TCP connection costs only a round trip, so it is free in the first round. When
         // a zone fails, its dead brokers are the emptiest, and are tried first.
-        self.counted += u32::from(end != AttemptEnd::TcpRefused || self.pauses > 0);
+        self.counted += u32::from(is_tried && (end != AttemptEnd::TcpRefused || self.pauses > 0));
         self.excluded.push(broker);
         self.full.extend((end == AttemptEnd::ClosedUnread).then_some(broker));
         match step {
@@ -274,6 +283,20 @@ mod tests {
         assert!(attempts.has_next(Connected) && attempts.has_met_closed_port());
         attempts.record(endpoint(3), BrokerBusy, TryOneMoreBroker);
         assert!(!attempts.may_outlast_outage(Connected));
+    }
+
+    #[test]
+    fn a_closed_api_costs_no_attempt_in_any_round() {
+        let mut attempts = Attempts::new(1);
+        for _ in 0..5 {
+            attempts.record_closed_api();
+            attempts.record(endpoint(1), TcpRefused, TryAnotherBroker);
+            while attempts.record_no_broker() == NoBrokerStep::AskAgain {}
+            attempts.next_round(std::iter::empty());
+            assert!(attempts.has_next(Connected));
+        }
+        attempts.record(endpoint(1), TcpRefused, TryAnotherBroker);
+        assert!(!attempts.has_next(Connected));
     }
 
     /// Records a failure in a pool with a `connack_timeout`.

@@ -72,7 +72,7 @@ impl<D: Dialer> Attempt<'_, D> {
         let mut waited = Duration::ZERO;
         if limits.attempts.has_met_closed_port() || pool.api_checks.are_for_all(self.started) {
             // Boxed because hardly any client waits there.
-            waited = Box::pin(self.check_api()).await.map_err(unread)?;
+            waited = Box::pin(self.check_api(&mut limits.attempts)).await.map_err(unread)?;
         }
         waited += self.searcher.release_will().await;
         let sent_at = Instant::now();
@@ -121,10 +121,11 @@ impl<D: Dialer> Attempt<'_, D> {
 
     /// A broker whose API has closed stops or starts, and counts as one that refuses connections.
     /// Returns the time of the check.
-    async fn check_api(&self) -> Result<Duration, ConnectFailure> {
+    async fn check_api(&self, attempts: &mut Attempts) -> Result<Duration, ConnectFailure> {
         let began = Instant::now();
         let sleep = |span| self.searcher.sleep(span);
         if self.searcher.pool.has_api_closed(self.endpoint, sleep).await {
+            attempts.record_closed_api();
             return Err(ConnectFailure::TcpRefused);
         }
         Ok(began.elapsed())
