@@ -18,7 +18,8 @@ pub enum CloseReason {
     #[strum(message = "closed by the client")]
     #[strum(props(remedy = "nothing"))]
     ClientClosed,
-    /// The broker closed the connection, for example for a duplicate client id or a limit.
+    /// The broker closed the connection, for example for a missed keep-alive, a duplicate client id
+    /// or a limit, or it has crashed.
     #[strum(message = "closed by the broker")]
     #[strum(props(remedy = "If there are many: the broker's log."))]
     EndpointClosed,
