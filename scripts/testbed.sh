@@ -61,7 +61,7 @@ command_acme() {
 }
 
 # Measures the cost of a connection, a message and a byte, beside HAProxy, NGINX, a minimal forwarder and Envoy.
-#   testbed.sh bench                       the published rows: 42 minutes. docs/contributors/measuring.md has the method
+#   testbed.sh bench                       the published rows: 28 minutes. docs/contributors/measuring.md has the method
 #   testbed.sh bench --only 'qos1-tls*'    selected rows; --list prints their names, also of those that are not published
 #   testbed.sh bench --quick               one round, as a smoke test. Set TIDEGATE, or the builds take half an hour
 #   testbed.sh bench --agree ONE OTHER     compares the results in two folders

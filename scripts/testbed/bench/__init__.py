@@ -2,6 +2,6 @@
 
 What is measured:   rows, with their loads; contenders, with their files; lineup starts those of one round
 How:                rounds, as many as plan fixes; results stores them; interval estimates a ratio
-What is said:       figures has the published ones and the targets; report; storm_tables; publish, unless there are contradictions; agreement
+What is said:       figures has the published ones and the targets; report; publish, unless there are contradictions; agreement
 The commands:       run, instructions
 """

@@ -26,7 +26,7 @@ LOAD_CORE, CONTENDER_CORE = CORES[0], CORES[-1]
 TWO_CORES = tuple(CORES[-2:])
 # Listener ports. All but the first four are opened only for the rows that need them (`Row.listeners`).
 PORTS = {"plain": 1883, "p256": 8883, "rsa": 8884, "mutual": 8886, "many": 8885, "sealed": 8887, "ws": 8083, "wss": 8084}
-PORTS |= {"denied": 1884, "ruled": 1885, "passed": 1886, "limited": 1887, "admitted": 8888, "costly": 8889, "tuned": 8890}
+PORTS |= {"denied": 1884, "ruled": 1885, "passed": 1886, "limited": 1887, "admitted": 8888}
 BROKERS = ("127.0.20.1:1883", "127.0.20.2:1883", "127.0.20.3:1883")
 SEALED_BROKERS = tuple(broker.replace(":1883", ":8883") for broker in BROKERS)
 OPENSSL_CONF = f"OPENSSL_CONF={TEMPLATES / 'openssl.cnf'}"
@@ -104,11 +104,6 @@ class Contender:
         lines = [line for pid in self.pids() for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()]
         return sum(int(line.split()[1]) * 1024 for line in lines if line.startswith("Rss:"))
 
-    def peak_rss(self) -> int:
-        """Returns the most resident memory that the serving processes have had, in bytes."""
-        lines = [line for pid in self.pids() for line in Path(f"/proc/{pid}/status").read_text().splitlines()]
-        return sum(int(line.split()[1]) * 1024 for line in lines if line.startswith("VmHWM:"))
-
     def activity(self) -> tuple[float, int]:
         """Returns the CPU seconds of the serving processes so far, and how often their threads have gone to sleep."""
         tasks = [Path(f"/proc/{thread}") for thread in self.threads()]
@@ -130,22 +125,13 @@ class Haproxy(Contender):
             text += setup.fill(f"{setup.listeners}/haproxy.cfg", SERVERS=lines(setup.more_brokers))
         super().__init__(setup, "env", OPENSSL_CONF, setup.program, "-db", "-f", setup.write("cfg", text))
 
-    def limit_handshakes(self, per_second: int) -> None:
-        """Sets `maxsslrate`. Only the listeners "impatient" have the socket for it."""
-        with socket.socket(socket.AF_UNIX) as control:
-            control.connect(str(self.setup.folder / f"{self.address}.socket"))
-            control.sendall(f"set rate-limit ssl-sessions global {per_second}\n".encode())
-            if error := control.recv(1024).strip():
-                raise SetupError(f"HAProxy: {error.decode()}")
-
 
 class Nginx(Contender):
     def __init__(self, setup: Setup) -> None:
         def lines(brokers: Sequence[str]) -> str:
             return "\n".join(f"        server {broker};" for broker in brokers)
 
-        has_streams = setup.listeners in ("edge", "impatient")
-        edge = setup.fill(f"{setup.listeners}/nginx.conf", SERVERS=lines(SEALED_BROKERS)) if has_streams else ""
+        edge = setup.fill("edge/nginx.conf", SERVERS=lines(SEALED_BROKERS)) if setup.listeners == "edge" else ""
         module = packaged("/usr/lib/nginx/modules/ngx_stream_module.so")
         text = setup.fill("nginx.conf", MODULE=module, EDGE=edge, SERVERS=lines(setup.brokers))
         if setup.listeners == "websocket":

@@ -10,8 +10,6 @@ TEMPLATES = Path(__file__).parents[2] / "bench"
 MANY = 200
 # Number of denied address ranges, in addition to the clients' own range.
 DENIED = 10_000
-# The length of the RSA key in the storms of impatient clients.
-COSTLY_KEY_BITS = 8192
 
 
 def fill(template: str, **values: object) -> str:
@@ -31,12 +29,6 @@ def make_secrets(folder: Path) -> None:
     keys = folder / "gossip.keys"
     keys.write_text(GOSSIP_KEY + "\n")
     keys.chmod(0o600)
-
-
-def make_costly_certificate(folder: Path) -> None:
-    """Its key is so long that a few hundred clients cost as much as a large fleet. One process has no descriptors for such a fleet."""
-    if not (folder / "costly.pem").exists():
-        _make_certificate(folder, "costly", f"rsa:{COSTLY_KEY_BITS}")
 
 
 def _make_certificate(folder: Path, name: str, *kind: str) -> None:

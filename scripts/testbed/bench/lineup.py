@@ -7,7 +7,7 @@ from pathlib import Path
 
 from ..loadgen import Load
 from .contenders import BROKERS, KINDS, LOAD_CORE, Contender, SealedBrokers, Setup, Tidegate
-from .files import make_costly_certificate, make_many_certificates
+from .files import make_many_certificates
 
 
 @dataclasses.dataclass(frozen=True)
@@ -33,8 +33,6 @@ class Lineup:
         self.members: dict[Contender, list[Contender]] = {}
         self.loads: dict[Contender, Load] = {}
         self._shared_load = self._start_load(BROKERS)
-        if any(entry.listeners == "impatient" for entry in entries):
-            make_costly_certificate(folder)
         if any(entry.listeners == "edge" for entry in entries):
             make_many_certificates(folder)
             # First, because after one failed connect NGINX treats a broker as down for ten seconds.

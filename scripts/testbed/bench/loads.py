@@ -18,7 +18,7 @@ from ..instance import Json
 from ..loadgen import Load
 from ..process import SETUP_TIMEOUT_S, Process, SetupError
 from ..stream import TLS_CONTEXT
-from .contenders import CONTENDER_CORE, PORTS, Contender, Haproxy, Tidegate, wait_for
+from .contenders import CONTENDER_CORE, PORTS, Contender, Tidegate, wait_for
 from .lineup import Lineup
 
 Figures = dict[str, float]
@@ -28,11 +28,6 @@ WARMUP_S = 0.08
 PACED = 10_000
 IDLE_CLIENTS = 3000
 STORM_CLIENTS = 1000
-# The usual connect timeout of MQTT libraries.
-PATIENCE_S = 10
-# A core of 2 GHz signs about 17 times a second with the costly key. So these clients need three times their patience.
-IMPATIENT_CLIENTS = 500
-MUTE_HELLOS_PER_S = 35
 SENDERS = 200
 # A client with OpenSSL reads one TLS record at a time.
 RECORD_BYTES = 16 * 1024
@@ -144,45 +139,6 @@ def connects(turn: Slice, listener: str, tls: str = "", at_once: int = 16, **mor
 def paced_connects(turn: Slice, rate: int) -> Figures:
     # Members send more datagrams at the beginning of a burst.
     return _cpu(turn.request("connects", "plain", rate=rate, warmup=0.5))
-
-
-def impatient(turn: Slice, listener: str, clients: int = IMPATIENT_CLIENTS, patience: int | str = PATIENCE_S) -> Figures:
-    """Measures how many clients of a storm get in within `turn.seconds`. Each contender gets the same number, whatever its speed."""
-    _tune(turn, listener)
-    answer = turn.request("impatient", listener, connections=clients, patience=patience)
-    figures = _got_in(answer, clients)
-    if isinstance(turn.contender, Tidegate):
-        figures["wasted"] = sum(one["tls_wasted"] for one in turn.contender.api("listeners")["listeners"])
-    return figures | _end_storm(turn)
-
-
-def beside_mute_hellos(turn: Slice, listener: str, clients: int = 100) -> Figures:
-    """Measures how many impatient clients get in, while hellos that never finish come faster than the contender signs."""
-    _tune(turn, listener)
-    answer = turn.request("impatient", listener, connections=clients, flood=MUTE_HELLOS_PER_S, lead=2 * PATIENCE_S)
-    return _got_in(answer, clients) | _end_storm(turn)
-
-
-def _got_in(answer: Json, clients: int) -> Figures:
-    figures = {"got_in": answer["units"], "clients": clients}
-    if answer["units"] == clients:
-        figures["all_in_s"] = answer["took_s"]
-    return figures
-
-
-def _end_storm(turn: Slice) -> Figures:
-    """Stops the contender, which may go on signing for clients that have left, on the core of the next one. Returns its peak memory."""
-    peak_mb = turn.contender.peak_rss() / 1e6
-    turn.contender.stop()
-    return {"peak_mb": peak_mb}
-
-
-def _tune(turn: Slice, listener: str) -> None:
-    """On the listener "tuned", limits HAProxy to nine tenths of the handshakes that it can compute."""
-    if listener == "tuned" and isinstance(turn.contender, Haproxy):
-        # Without pauses, as in a storm: a core that wakes for each handshake takes a quarter longer.
-        handshake_s = turn.request("connects", listener, connections=1, seconds=4, warmup=0.5)["cpu_us_per_unit"] / 1e6
-        turn.contender.limit_handshakes(round(0.9 / handshake_s))
 
 
 def refused(turn: Slice, listener: str, says: str, reason: str) -> Figures:

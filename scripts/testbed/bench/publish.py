@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-from . import storm_tables
 from .contradictions import contradictions
 from .figures import CHANGES, CONTROLS, HANDSHAKES, LINES, OTHERS, PROXIES, Line
 from .report import judged, number, table
@@ -10,8 +9,6 @@ from .results import Results
 from .rows import PUBLISHED
 
 END = "<!-- end -->"
-# A comment ends a Markdown table, so a single row cannot stand between two markers.
-AFTER_STORM_ROW = "<!-- storm: scripts/bench.sh --publish adds its row above, if tidegate leads -->\n"
 
 
 def publish(results: Results, repository: Path) -> list[Path]:
@@ -19,14 +16,12 @@ def publish(results: Results, repository: Path) -> list[Path]:
     if found := contradictions(results):
         raise SystemExit("not published:\n" + "\n".join(f"- {one}" for one in found))
     manual = {"figures": _figures(results), "handshakes": _handshakes(results), "changes": _changes(results), "run": _run(results)}
-    readme = repository / "README.md"
     pages = {
-        repository / "docs/performance.md": manual | {"impatient": storm_tables.manual_table(results)},
+        repository / "docs/performance.md": manual,
         repository / "docs/contributors/measuring.md": {"rounds": _rounds(results)},
-        readme: {"ratios": _ratios(results)},
+        repository / "README.md": {"ratios": _ratios(results)},
     }
     texts = {page: _filled(page, parts) for page, parts in pages.items()}
-    texts[readme] = _with_storm_row(texts[readme], storm_tables.readme_row(results))
     for page, text in texts.items():
         page.write_text(text)
     return list(pages)
@@ -40,13 +35,6 @@ def _filled(page: Path, parts: dict[str, str]) -> str:
             raise SystemExit(f"not published: {page} lacks the markers of {name}")
         text = before + marker + part + rest[rest.index(END) :]
     return text
-
-
-def _with_storm_row(readme: str, row: str) -> str:
-    if AFTER_STORM_ROW not in readme:
-        raise SystemExit("not published: README.md lacks the marker of the storm")
-    lines = [line for line in readme.splitlines(keepends=True) if not line.startswith(storm_tables.README_ROW_START)]
-    return "".join(lines).replace(AFTER_STORM_ROW, row + AFTER_STORM_ROW)
 
 
 def _others(results: Results) -> list[str]:

@@ -18,8 +18,7 @@ BULK_BUFFERS = {"haproxy": "65536", "nginx": "64k"}
 CONNECTED = 9000
 
 TIDEGATES = ("tidegate", "tidegate-b", "installed")
-TUNABLE = ("haproxy", "nginx")
-CLASSIC = (*TIDEGATES, *TUNABLE)
+CLASSIC = (*TIDEGATES, "haproxy", "nginx")
 PROXIES = (*CLASSIC, "envoy")
 WITH_FLOOR = (*PROXIES, "floor")
 WITH_CONTROL = (*WITH_FLOOR, "control")
@@ -35,7 +34,6 @@ DURATION = ("seconds",)
 REST = ("cpu_us", "wakeups")
 LATENCY = ("p99_us", "p50_us", "cpu_us", *BUSY)
 STORM = ("max_us", "p50_us", "all_s", "failed", *BUSY)
-IMPATIENT = ("got_in", "clients", "all_in_s", "wasted", "peak_mb")
 BYTES = ("bytes", "bytes_with_kernel")
 CALLS = ("calls", "receive", "send", "sendto", "wait", "rest")
 
@@ -51,7 +49,7 @@ class Group:
     rounds: int = 0
 
 
-# Together 42 minutes.
+# Together 28 minutes.
 CPU_TIME = Group("CPU time", 380)
 CONNECTS = Group("connects", 660)
 SLOW_RECEIVERS = Group("slow receivers", 130)
@@ -60,7 +58,6 @@ RESTING = Group("idle tier", 150, rounds=3)
 WAITING = Group("latency", 120)
 MEMORY = Group("memory", 80, rounds=3)
 TWO_WORKERS = Group("two workers", 90)
-COMING_BACK = Group("impatient clients", 810, rounds=3)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -81,16 +78,14 @@ class Row:
 
     @property
     def group(self) -> Group:
-        return self.shared_group or Group(self.name, 60, rounds={BYTES: 3, CALLS: 3, IMPATIENT: 1}.get(self.figures, 0))
+        return self.shared_group or Group(self.name, 60, rounds={BYTES: 3, CALLS: 3}.get(self.figures, 0))
 
     def entry(self, contender: str) -> Entry:
         # A process that has served other clients has memory to spare.
-        reserved_for = self.name if self.figures in (BYTES, IMPATIENT) else ""
+        reserved_for = self.name if self.figures == BYTES else ""
         buffer = self.buffers.get(contender.partition("-")[0], "")
         connected = CONNECTED if self.group == CONNECTS else 0
-        return Entry(
-            contender, self.listeners, buffer, reserved_for, accepts_singly=self.figures in (STORM, IMPATIENT), connected=connected
-        )
+        return Entry(contender, self.listeners, buffer, reserved_for, accepts_singly=self.figures == STORM, connected=connected)
 
 
 def _load(function: Callable[..., Figures], *args: object, **more: object) -> Callable[[Slice], Figures]:
@@ -98,12 +93,6 @@ def _load(function: Callable[..., Figures], *args: object, **more: object) -> Ca
 
 
 _messages, _connects = partial(_load, loads.messages), partial(_load, loads.connects)
-
-
-def _impatient(
-    name: str, title: str, load: Callable[[Slice], Figures], contenders: Sequence[str], group: Group | None = None, seconds: float = 60
-) -> Row:
-    return Row(name, title, load, contenders, IMPATIENT, group, seconds, listeners="impatient")
 
 
 def _published() -> list[Row]:
@@ -135,8 +124,6 @@ def _published() -> list[Row]:
         Row("idle-tls", "idle connection, TLS", _load(loads.idle, "p256"), PROXIES, BYTES, MEMORY, 0.25, IDLE_BUFFERS),
         Row("workers-qos1", "message, TLS, one and two workers", _messages("p256"), WORKERS, CPU, TWO_WORKERS),
         Row("workers-connect", "new connection, TLS, P-256, one and two workers", _connects("p256"), WORKERS, CPU, TWO_WORKERS),
-        _impatient("impatient", "storm of impatient clients", _load(loads.impatient, "costly"), ("installed", *TUNABLE), COMING_BACK),
-        _impatient("impatient-tuned", "the same, tuned for it", _load(loads.impatient, "tuned"), TUNABLE, COMING_BACK),
     ]
 
 
@@ -182,14 +169,6 @@ def _for_developers() -> list[Row]:
         rows.append(
             Row(f"refused-{name}", f"refused client: {title}", load, (*TIDEGATES, "haproxy"), figures, seconds=1, listeners="refused")
         )
-    for suffix, listener, contenders in (("", "costly", CLASSIC), ("-tuned", "tuned", TUNABLE)):
-        for name, patience, scale in (("mixed", "mixed", 1), ("long", 10, 3), ("long-mixed", "mixed", 3)):
-            clients = scale * loads.IMPATIENT_CLIENTS
-            title = f"storm of {clients} clients, patience {patience}, listener {listener}"
-            load = _load(loads.impatient, listener, clients, patience)
-            rows.append(_impatient(f"impatient-{name}{suffix}", title, load, contenders, seconds=scale * 60))
-        load = _load(loads.beside_mute_hellos, listener)
-        rows.append(_impatient(f"impatient-flood{suffix}", f"clients beside mute hellos, listener {listener}", load, contenders))
     for name, word in (("ws", "WebSocket"), ("wss", "WebSocket over TLS")):
         row = partial(Row, contenders=CLASSIC, listeners="websocket")
         rows += [

@@ -42,7 +42,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--only", action="append", default=[], metavar="NAME", help="rows by name, * and ? are allowed")
     parser.add_argument("--contenders", metavar="NAME,...", help=f"by default all that this machine has, of {', '.join(KINDS)}")
     length = parser.add_mutually_exclusive_group()
-    length.add_argument("--minutes", type=float, help="the time that caps the rounds; 42 for all published rows")
+    length.add_argument("--minutes", type=float, help="the time that caps the rounds; 28 for all published rows")
     length.add_argument("--rounds", type=int, help="this many rounds, without a pilot; cannot be published")
     length.add_argument("--quick", dest="rounds", action="store_const", const=1, help="one round, as a smoke test")
     parser.add_argument("--check", action="store_true", help="fail when a target of a measured row is missed")

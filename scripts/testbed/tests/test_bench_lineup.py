@@ -1,6 +1,5 @@
 """Which processes a round starts, and what it asks of the load generator. No process really runs."""
 
-import collections
 import contextlib
 import tomllib
 from pathlib import Path
@@ -9,9 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 from ..bench import contenders, lineup
-from ..bench.contenders import Contender, Haproxy, Kind, Tidegate
+from ..bench.contenders import Kind
 from ..bench.lineup import Lineup
-from ..bench.loads import Slice
 from ..bench.rows import ROWS
 
 # No machine has it, so it differs from the contenders' core also where there is only one.
@@ -19,7 +17,7 @@ LOAD_CORE = -1
 
 
 def fake_load(brokers: list[str], _core: int) -> Mock:
-    return Mock(brokers=brokers, request=Mock(return_value=collections.defaultdict(lambda: 1)))
+    return Mock(brokers=brokers)
 
 
 @pytest.fixture(autouse=True)
@@ -27,12 +25,8 @@ def no_processes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(contenders, "Process", Mock())
     monkeypatch.setattr(lineup, "Load", fake_load)
     monkeypatch.setattr(lineup, "LOAD_CORE", LOAD_CORE)
-    monkeypatch.setattr(lineup, "make_costly_certificate", Mock())
     monkeypatch.setattr(Kind, "program", lambda kind: kind.source)
     monkeypatch.setattr(contenders, "wait_for", Mock())
-    monkeypatch.setattr(Contender, "peak_rss", Mock(return_value=0))
-    monkeypatch.setattr(Tidegate, "api", Mock(return_value={"listeners": []}))
-    monkeypatch.setattr(Haproxy, "limit_handshakes", Mock())
 
 
 def test_each_tidegate_has_its_own_tier_of_three_with_the_others_off_its_core(tmp_path: Path) -> None:
@@ -45,15 +39,6 @@ def test_each_tidegate_has_its_own_tier_of_three_with_the_others_off_its_core(tm
         assert [(one.setup.cores, one.setup.program) for one in members] == 2 * [((LOAD_CORE,), contender.setup.program)]
         clusters = [tomllib.loads(one.instance.config.read_text())["cluster"] for one in [*members, contender]]
         assert all(cluster["seeds"] == [one["bind"] for one in clusters] for cluster in clusters)
-
-
-@pytest.mark.parametrize(("row_name", "name"), [("impatient", "installed"), ("impatient", "haproxy"), ("impatient-tuned", "haproxy")])
-def test_each_proxy_gets_the_same_storm(row_name: str, name: str, tmp_path: Path) -> None:
-    row = ROWS[row_name]
-    started = Lineup(contextlib.ExitStack(), tmp_path, [row.entry(name)])
-    turn = Slice(started, started.contenders[row.entry(name)], row.seconds)
-    row.measure(turn)
-    assert turn.load.request.call_args.kwargs.items() >= {"connections": 500, "patience": 10, "seconds": 60}.items()
 
 
 def test_connects_run_beside_connected_clients_except_in_the_row_with_empty_brokers(tmp_path: Path) -> None:

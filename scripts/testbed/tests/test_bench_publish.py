@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ..bench import agreement, report, storm_tables, versions
+from ..bench import agreement, report, versions
 from ..bench.contenders import KINDS
 from ..bench.contradictions import contradictions
 from ..bench.publish import publish
@@ -97,9 +97,9 @@ def test_stored_results_fill_all_pages(repository: Path) -> None:
     readme, page, method = (repository / name for name in PAGES)
     publish(Results.load(repository), repository)
     assert re.search(r"\| CPU time of a message without TLS \| 0\.\d\d \| equal \| 0\.\d\d \|", readme.read_text())
-    assert re.search(r"\| clients that are in after 60 s( \| \d+, \d+, \d+){5} \|", page.read_text())
     assert "CPU time 20 (capped), connects 20 (capped), slow receivers 20 (capped), distance 3, idle tier 3," in method.read_text()
     once = page.read_text()
+    assert "Measured 2026-01-02: 2 cores." in once
     publish(generated(), repository)
     assert page.read_text() == once
 
@@ -107,9 +107,7 @@ def test_stored_results_fill_all_pages(repository: Path) -> None:
 def test_the_readme_has_the_figures_of_the_binary_that_its_command_installs(repository: Path) -> None:
     results = generated()
     scale(results, "connect-plain", "installed", 2.5)
-    results.rows["impatient"].rounds[0]["installed"]["got_in"] = 42
     publish(results, repository)
-    assert "| clients that are in after 60 s | 42, " in (repository / "docs/performance.md").read_text()
     assert re.search(r"new connection without TLS \| 1\.\d\d \| 2\.\d\d \|", (repository / "README.md").read_text())
 
 
@@ -188,28 +186,6 @@ def test_runs_do_not_agree_if_one_ratio_has_moved() -> None:
     text, do_agree = agreement.compare(generated(), other)
     assert not do_agree
     assert re.search(r"connect-plain, cpu_us: installed / nginx .*differ", text)
-
-
-def with_storms(tidegate: list[int], haproxy: list[int]) -> Results:
-    results = generated()
-    for column, counts in {"tidegate": tidegate, "HAProxy": haproxy, "HAProxy, tuned": [500, 499, 500]}.items():
-        row, name = storm_tables.COLUMNS[column]
-        for one, count in zip(results.rows[row].rounds, counts, strict=True):
-            one[name] = {"got_in": count}
-    return results
-
-
-@pytest.mark.parametrize(("tidegate", "haproxy"), [([500, 60, 500], [55, 70, 0]), ([500, 500, 500], [55, 490, 0])])
-def test_the_readme_has_the_storm_only_while_tidegate_leads_in_all_runs(tidegate: list[int], haproxy: list[int], repository: Path) -> None:
-    readme, page, _ = (repository / name for name in PAGES)
-    publish(with_storms([500, 500, 500], [55, 70, 0]), repository)
-    assert re.search(
-        r"\|\n\| devices .*RSA-8192.* \| HAProxy 3 with A: 0 to 70 \(499 to 500 if tuned\) \| \*\*500\*\* \|\n", readme.read_text()
-    )
-
-    publish(with_storms(tidegate, haproxy), repository)
-    assert storm_tables.README_ROW_START not in readme.read_text()
-    assert "| 500, 499, 500 |" in page.read_text()
 
 
 def test_a_run_without_a_pgo_build_claims_nothing_about_it(repository: Path) -> None:

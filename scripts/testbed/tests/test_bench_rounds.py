@@ -11,11 +11,11 @@ from ..bench import plan, rounds
 from ..bench.contenders import Kind
 from ..bench.lineup import Entry
 from ..bench.loads import Figures, Slice
-from ..bench.rows import COMING_BACK, PUBLISHED, Row
+from ..bench.rows import PUBLISHED, Row
 
 
 @pytest.mark.parametrize("slowdown", [1, 1.5])
-def test_a_complete_run_takes_under_42_minutes_and_discards_its_pilot(slowdown: float, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_complete_run_takes_under_29_minutes_and_discards_its_pilot(slowdown: float, monkeypatch: pytest.MonkeyPatch) -> None:
     clock, chance, slices = SimpleNamespace(now=0.0), random.Random(1), collections.Counter[str]()
 
     def lineup(_stack: object, _folder: Path, entries: Sequence[Entry]) -> SimpleNamespace:
@@ -24,8 +24,8 @@ def test_a_complete_run_takes_under_42_minutes_and_discards_its_pilot(slowdown: 
 
     def simulated(row: Row) -> Row:
         def measure(turn: Slice) -> Figures:
-            # A storm ends early if all clients are in. Other loads need time to warm up.
-            seconds = turn.seconds * (0.85 if row.group == COMING_BACK else 2)
+            # Loads need time to warm up.
+            seconds = 2 * turn.seconds
             # The machine slows down after the pilot.
             clock.now += seconds * (slowdown if run.results.rows["qos1-plain"].rounds else 1)
             slices[row.name] += 1
@@ -41,7 +41,7 @@ def test_a_complete_run_takes_under_42_minutes_and_discards_its_pilot(slowdown: 
     run = rounds.Run([simulated(row) for row in PUBLISHED], Path())
     run.with_pilot(None)
 
-    assert 40 * 60 < clock.now < 42 * 60
+    assert 27 * 60 < clock.now < 29 * 60
     for row in PUBLISHED:
         measured = run.results.rows[row.name]
         assert len(measured.rounds) == slices[row.name] / len(row.contenders) - (0 if row.group.rounds else plan.PILOT_ROUNDS)
