@@ -8,7 +8,7 @@
 //! | `downloads ...` | large messages to clients that read `rate` bytes per second on average | per byte |
 //! | `connects ...` | connect, CONNECT, CONNACK, close; at `rate`, or with QoS 1 messages at `beside=ADDRESS:PORT` | per connection |
 //! | `storm ... tickets=ADDRESS:PORT` | `connections` clients at once, which stay; half of them resume a session from there | per connection |
-//! | `impatient ...` | the same with retries after `patience=SECONDS` or `mixed`; `flood`: mute hellos a second, from `lead` s before | per client that got in |
+//! | `impatient ...` | the same with retries after `patience=SECONDS` | per client that got in |
 //! | `refused ...` | connects, sends `says=connect` or `old-hello` (TLS 1.1), and waits for the end | per connection |
 //! | `flood ...` | connects at `rate` per second without waiting for the refusals | per connection |
 //! | `open ...` | opens connections, which stay | |
