@@ -357,21 +357,27 @@ async def test_sensors_that_share_an_id_and_come_more_often_than_a_login_takes_l
 
 
 async def test_after_one_broker_has_stopped_no_client_reaches_another_whose_api_has_closed(bed):
-    """The first broker is down, so no client meets its closed port."""
-    brokers, nodes = CountingBrokers(bed, A, B), [EmqxNode(host, "") for host in (A, B)]
+    """Other clients have found the first broker stopped, so this one meets no closed port."""
+    first, second = CountingBrokers(bed, A), CountingBrokers(bed, B)
+    nodes = [EmqxNode(host, "") for host in (A, B)]
     for host, node in zip((A, B), nodes, strict=True):
         bed.cleanup.callback(node.stop)
         await node.serve_api(socket.create_server((host, API_PORT)))
     lb = await bed.tidegate(config(A, B, pool='health.probe = "http"'))
     await until_up(lb, 2)
     nodes[0].stop()
-    await until_endpoint(lb, A, lambda view: view["state"] == "down")
-    (await Connection.open(await Target(LB).open(), Connect("early"))).disconnect()
+    first.close()
+    crowd = Crowd(Target(LB))
+    await crowd.join(10)
+    assert not crowd.failures
+    await until_endpoint(lb, A, lambda view: view["state"] != "up")
+    second.take_logins()
     nodes[1].stop()
     with socket.create_connection((LB, 1883)) as client:
         client.sendall(mqtt.connect(Connect("late", will=Message("wills", b"gone"))))
         await asyncio.sleep(1)
-        assert brokers.take_logins() == []
+        assert second.take_logins() == []
+    await crowd.leave()
 
 
 @pytest.mark.parametrize("change", ["reload", "upgrade", "stop"])

@@ -106,7 +106,7 @@ fn the_clients_of_stopped_nodes_do_not_reach_one_that_accepts_every_password() {
         sleep_ms(400).await;
         world.served.lock().len()
     });
-    assert_eq!(got_in, 24 / 3, "its own share");
+    assert_eq!(got_in, 0);
 }
 
 #[test]

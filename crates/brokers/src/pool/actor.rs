@@ -158,9 +158,6 @@ impl Actor {
         self.pool.departures.lock().observe(&snapshot, tidegate_runtime::clock::now());
         let may_lose = snapshot.endpoints.iter().any(EndpointSnapshot::may_lose_clients);
         let wait = self.outage.observe(&snapshot, tidegate_runtime::clock::now());
-        if let Some(at) = self.outage.fell_at() {
-            self.pool.api_checks.record_stop(at);
-        }
         self.publish.send_replace(Arc::new(snapshot));
         self.pool.outage.send_if_modified(|held| std::mem::replace(held, wait) != wait);
         self.pool

@@ -39,11 +39,6 @@ impl OutageWatch {
         let is_closed = pool.endpoints.iter().all(|view| view.eligibility() == Eligibility::Closed);
         self.fell_at.filter(|_| is_closed).map(|at| at + WAIT)
     }
-
-    /// When a broker that served clients last went down, or left discovery's answer.
-    pub const fn fell_at(&self) -> Option<Instant> {
-        self.fell_at
-    }
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub struct StopSigns {
 }
 
 impl StopSigns {
-    /// A broker has refused a client's TCP connection, or has gone down.
+    /// A broker has refused a client's TCP connection.
     pub fn record(&mut self, at: Instant) {
         self.latest = self.latest.max(Some(at));
     }
