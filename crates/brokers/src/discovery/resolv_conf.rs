@@ -21,7 +21,11 @@ pub(super) struct ResolvConf {
 impl ResolvConf {
     pub(super) fn parse(content: &[u8], host_name: &str) -> Self {
         // The library skips a whole line for an invalid byte in its comment.
-        let (conf, errors) = Config::parse_with_errors(String::from_utf8_lossy(content).as_bytes());
+        let text = String::from_utf8_lossy(content);
+        // It would also let a `search` without a domain clear the list, whereas glibc skips that.
+        let lines: Vec<_> =
+            text.lines().map(|line| if line.trim() == "search" { "" } else { line }).collect();
+        let (conf, errors) = Config::parse_with_errors(lines.join("\n").as_bytes());
         let mut warnings: Vec<_> = errors.iter().filter_map(warning).collect();
         let mut search = Vec::new();
         // Some DHCP clients write "--" for "none".
@@ -79,6 +83,15 @@ mod tests {
             ["c.test"],
             "the last one counts"
         );
+    }
+
+    #[test]
+    fn a_search_without_a_domain_keeps_the_earlier_list() {
+        for end in ["", "\n", " \r\n"] {
+            let conf = parse(format!("search a.test b.test\nsearch{end}").as_bytes());
+            assert_eq!(conf.search, ["a.test", "b.test"], "{end:?}");
+        }
+        assert_eq!(parse(b"search\nnameserver dns.test").warnings, ["line 2 has no IP address"]);
     }
 
     #[test]
