@@ -15,7 +15,7 @@ from .stream import TLS_CONTEXT, Target, Transport
 
 # Linux: a socket that is closed in this state sends no FIN or RST.
 TCP_REPAIR = 19
-# Longer than `preface_timeout` and the longest stall together.
+# Longer than `preface_timeout` or `tls.handshake_timeout`, and the longest stall, together.
 CLOSED_WITHIN_S = 30.0
 
 

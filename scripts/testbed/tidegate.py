@@ -18,6 +18,7 @@ GOSSIP_KEY = base64.b64encode(os.urandom(32)).decode()
 # With `Layout.hold_s`, these replace the defaults. They only shorten the time until a connection is closed.
 BRISK_DRAIN = '[drain]\ndelay = "200ms"\ngrace = "1s"\n'
 BRISK_LISTENER = 'preface_timeout = "5s"\nhalf_closed_timeout = "5s"\n'
+BRISK_TLS = ', handshake_timeout = "5s"'
 BRISK_POOL = 'health = { interval = "500ms" }\noutlier = { ejection = "1s", ejection_max = "4s" }\n'
 BRISK_FALLBACK = 'fallback_after = "500ms"\nfallback_return = "500ms"\nfallback_rate = 100\n'
 
@@ -165,7 +166,8 @@ workers = {self.workers}
         if transport.is_websocket:
             text += 'protocol = "mqtt-ws"\n'
         if transport.has_tls:
-            text += f'tls = {{ cert = "{self.certificate}", key = "{self.certificate}" }}\n'
+            timeout = "" if self.hold_s is None else BRISK_TLS
+            text += f'tls = {{ cert = "{self.certificate}", key = "{self.certificate}"{timeout} }}\n'
         if self.range_on_spare:
             text += f'rules = [{{ address = "{self.range_on_spare}", pool = "{SPARE_POOL}" }}]\n'
         return text
