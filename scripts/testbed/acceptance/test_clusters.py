@@ -103,7 +103,8 @@ async def test_a_migration_moves_each_client_once_and_the_same_ones_back(tier, f
         assert moved >= moved_at[before] if percent > before else moved == moved_at[percent]
         closed = fleet.closed_with_will()
         assert closed and sorted(await fleet.wills(tier)) == ([] if holds else closed)
-        assert await ended_holds(tier, "released") == (len(closed) if holds else 0)
+        # A hold counts as released only when its instance hears that a broker has accepted the client.
+        await eventually(lambda: ended_holds(tier, "released"), lambda count: count == (len(closed) if holds else 0))
         assert fleet.reconnects - reconnects == planned
         moved_at[percent], before = moved, percent
 
