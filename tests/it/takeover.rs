@@ -362,8 +362,8 @@ async fn a_new_process_serves_without_a_gap_and_connections_migrate_to_it() {
     drop(third);
 }
 
-/// The old process would close the device 9 s after it fell asleep, which is before the new one
-/// first checks it.
+/// The old process would close the devices 9 s after they fell asleep, which is before the new one
+/// first checks them.
 #[tokio::test]
 #[ignore = "depends on real time"]
 async fn a_device_that_sleeps_through_a_takeover_gets_the_timeouts_of_the_new_process() {
@@ -379,7 +379,7 @@ async fn a_device_that_sleeps_through_a_takeover_gets_the_timeouts_of_the_new_pr
     });
     tier.wait_eligible(0, 1).await;
     let mut devices = Vec::new();
-    for keep_alive_s in [1200, 0] {
+    for keep_alive_s in [1200, 0, 1] {
         let mut device = TcpStream::connect(tier.mqtt(0)).await.unwrap();
         let connect = Connect { keep_alive_s, ..Connect::new(Version::V311, "") };
         device.write_all(&connect.bytes()).await.unwrap();
@@ -392,9 +392,11 @@ async fn a_device_that_sleeps_through_a_takeover_gets_the_timeouts_of_the_new_pr
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(SHORT, "")).unwrap();
     let _new_process = start_new_process(&tier, 0, "successor.log");
     wait::until("the old process ends", || tier.has_ended(0)).await;
-    // The one without a keep-alive is closed. The kernel rounds its timers up.
-    wait::until("a device is closed", || broker.open() < 2).await;
+    // The keep-alive of the last one expires after 11.5 s. The kernel rounds its timers up.
+    wait::until("a device is closed", || broker.open() < 3).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    wake_up(&devices[0]);
-    assert!(is_served(&mut devices[0]).await);
+    for device in &mut devices[..2] {
+        wake_up(device);
+        assert!(is_served(device).await);
+    }
 }
