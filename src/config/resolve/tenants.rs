@@ -42,7 +42,7 @@ fn uncovered_patterns(
     for (index, rule) in listener.rules.iter().enumerate() {
         let patterns = rule.sni.iter();
         for pattern in patterns.filter(|one| !groups.iter().any(|(_, group)| group.overlaps(one))) {
-            let message = format_args!(
+            let message = format!(
                 "\"{}\" matches no client: where certificates have their own client_ca, a rule matches only names that a certificate of \
                  the listener covers; add a certificate for that name, or remove the pattern",
                 pattern.as_str()
@@ -132,7 +132,7 @@ fn pools_of_other_tenants(
         }
     }
     for (pool, name) in intruders {
-        let message = format_args!(
+        let message = format!(
             "{}, although a rule gives that pool to names with another client_ca; narrow the rules or the fallback that lead there, \
              or, to share the pool, give it an sni pattern for each tenant that matches no other tenant's names",
             way(name, pool)

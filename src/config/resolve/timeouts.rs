@@ -50,7 +50,7 @@ pub(super) fn check(
     }
     let handshake = listener.relay.handshake_timeout;
     if listener.tls.is_some() && handshake < HANDSHAKE_MIN {
-        let message = format_args!(
+        let message = format!(
             "allows only {} for a TLS handshake; clients on slow links will fail",
             format_duration(handshake)
         );

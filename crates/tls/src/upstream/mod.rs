@@ -296,7 +296,7 @@ fn report_lockout(listed: &[ListedCertificate], may_vouch: &[bool], file: &mut F
         return;
     }
     let all: Vec<_> = listed.iter().map(|one| one.facts.clone()).collect();
-    let message = format_args!(
+    let message = format!(
         "no certificate in it is valid for servers now ({}), so all brokers are refused; add the brokers' current CA",
         validity::listed(&all)
     );
