@@ -148,11 +148,14 @@ class Bed:
         await start(instance)
         return instance
 
-    async def tier(self, text: str, hosts: tuple[str, ...] = TIER, other_binary: str | None = None) -> list[Instance]:
+    async def tier(
+        self, text: str, hosts: tuple[str, ...] = TIER, other_binary: str | None = None, token_file: Path | None = None
+    ) -> list[Instance]:
         """Starts the members of a cluster, and waits until they know each other."""
         await run(other_binary or binary(), "keygen", str(self.folder / "gossip.keys"))
         members = [self.instance(f"lb-{index}", host) for index, host in enumerate(hosts)]
         for member in members:
+            member.token_file = token_file
             configure(member, cluster(self.gossip_port) + text)
         await asyncio.gather(*(start(member, other_binary) for member in members))
         for member in members:

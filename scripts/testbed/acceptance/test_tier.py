@@ -4,6 +4,7 @@ It names no port, because the quick gate runs it in the network of the machine.
 """
 
 import itertools
+import secrets
 import signal
 
 from ..crowd import Crowd
@@ -12,6 +13,7 @@ from ..stream import Target
 from .bed import TIER, A, B, C, established, eventually, until_endpoint, until_up
 
 CONFIG = """
+admin.token_file = "admin.token"
 drain = {{ delay = "0s", grace = "0s" }}
 [[listeners]]
 bind = "$host:{tls_port}"
@@ -36,7 +38,11 @@ async def test_a_tier_makes_one_decision_carries_messages_and_outlives_a_broker_
     bed.avoid_usual_ports()
     tls_port = bed.free_port()
     brokers = await bed.mosquittos(A, B, C)
-    tier = await bed.tier(CONFIG.format(tls_port=tls_port, broker_port=bed.broker_port))
+    # The files for arm64 take this test under qemu-user. There, an instance cannot find its caller's user, and so demands a token.
+    token_file = bed.folder / "admin.token"
+    token_file.touch(0o600)
+    token_file.write_text(secrets.token_hex())
+    tier = await bed.tier(CONFIG.format(tls_port=tls_port, broker_port=bed.broker_port), token_file=token_file)
     for member in tier:
         await until_up(member, 3)
     crowds = [Crowd(Target(host, tls_port, ca.client())) for host in TIER]
