@@ -24,7 +24,7 @@ impl ResolvConf {
         let text = String::from_utf8_lossy(content);
         // It would also let a `search` without a domain clear the list, whereas glibc skips that.
         let lines: Vec<_> =
-            text.lines().map(|line| if line.trim() == "search" { "" } else { line }).collect();
+            text.lines().map(|line| if is_empty_search(line) { "" } else { line }).collect();
         let (conf, errors) = Config::parse_with_errors(lines.join("\n").as_bytes());
         let mut warnings: Vec<_> = errors.iter().filter_map(warning).collect();
         let mut search = Vec::new();
@@ -49,6 +49,10 @@ impl ResolvConf {
         });
         Self { servers: servers.collect(), search, ndots: conf.ndots as usize, warnings }
     }
+}
+
+fn is_empty_search(line: &str) -> bool {
+    line.split(['#', ';']).next().map(str::trim) == Some("search")
 }
 
 /// `None` for keywords and options that only other resolvers know. The library counts lines from 0.
@@ -87,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_search_without_a_domain_keeps_the_earlier_list() {
-        for end in ["", "\n", " \r\n"] {
+        for end in ["", "\n", " \r\n", " # old.test", "\t;"] {
             let conf = parse(format!("search a.test b.test\nsearch{end}").as_bytes());
             assert_eq!(conf.search, ["a.test", "b.test"], "{end:?}");
         }
