@@ -217,7 +217,7 @@ impl Actor {
             Notice::NothingEligible(endpoints) => tidegate_runtime::warn!(
                 pool,
                 endpoints,
-                "no broker takes new connections, clients are refused; `tidegate pools` shows why"
+                "no broker takes new connections, clients wait or are refused; `tidegate pools` shows why"
             ),
             Notice::LastResort(endpoints) => tidegate_runtime::warn!(
                 pool,
