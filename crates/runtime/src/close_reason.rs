@@ -40,7 +40,8 @@ pub enum CloseReason {
     #[strum(message = "silent for too long")]
     #[strum(props(remedy = "Raise `idle_timeout` or `keep_alive_slack` if the client was there."))]
     IdleTimeout,
-    /// One side closed, and the other one did not follow.
+    /// One side closed, and the other one did not follow within `half_closed_timeout`. If it was
+    /// `closed by the broker`, the device had usually lost its network some time before.
     #[strum(message = "one side closed, the other did not")]
     #[strum(props(remedy = "nothing"))]
     HalfClosedTimeout,

@@ -146,6 +146,8 @@ async fn only_a_half_closed_connection_ends_at_its_timeout() {
     wait_ended(&mut half, "the other half").await;
     assert!(begun.elapsed() >= COARSE_SECOND);
     rig.wait_closed("tcp", "half_closed_timeout", 1.0).await;
+    let (_, why) = rig.get("/api/v1/clients/127.0.0.0%2F8").await;
+    assert!(why.contains(r#""error": "closed by the client""#), "{why}");
     wait::for_value("one stays", async || rig.connections().await, |open| *open == [1]).await;
 }
 

@@ -519,10 +519,10 @@ impl Relay {
             }
             self.send_reason(reason);
             self.send_close();
-            return Some(match reason {
-                CloseReason::IdleTimeout if self.phase.is_lingering() => self.conclude(),
-                CloseReason::IdleTimeout if self.phase.first_end().is_some() => {
-                    CloseReason::HalfClosedTimeout.into()
+            return Some(match (reason, self.phase.first_end()) {
+                (CloseReason::IdleTimeout, _) if self.phase.is_lingering() => self.conclude(),
+                (CloseReason::IdleTimeout, Some(first_end)) => {
+                    ConnectionEnd::with(CloseReason::HalfClosedTimeout, first_end.summary())
                 }
                 _ => reason.into(),
             });
