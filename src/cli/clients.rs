@@ -5,8 +5,8 @@ use super::api_client::Client;
 use super::argument::{ArgumentError, span_of, start_of};
 use super::closing_notes::warn_of_rate;
 use super::output::{
-    PrintedEvents, busiest_table, client_reports, clients_table, event_lines, kick_lines,
-    member_notes, memory_notes,
+    PrintedEvents, busiest_table, certificate_hint, client_reports, clients_table, event_lines,
+    kick_lines, member_notes, memory_notes,
 };
 use super::remote::{AdminArgs, WideArgs};
 use super::{old_processes, print_line, try_print_line};
@@ -229,7 +229,7 @@ pub(super) fn why(args: &WhyArgs, global: &AdminArgs) -> anyhow::Result<()> {
         );
         bail!("{}", message.trim_end())
     }
-    admin.show(&response, client_reports)
+    admin.show(&response, |found| certificate_hint(found, &args.client) + &client_reports(found))
 }
 
 pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {

@@ -111,6 +111,21 @@ pub(crate) fn client_reports(response: &ClientsView) -> String {
         + &member_notes(&silent.cloned().collect::<Vec<_>>())
 }
 
+/// `tidegate why ID`, for a device without an open connection: under which name its failed handshakes
+/// are. Without that, a device whose certificate has expired would show only its last good ends.
+pub(crate) fn certificate_hint(response: &ClientsView, asked: &str) -> String {
+    let is_gone = |client: &ClientView| client.client_id == asked && client.ended.is_some();
+    let common_name = response.clients.iter().find_map(|client| client.common_name.as_deref());
+    match common_name {
+        Some(name) if name != asked && response.clients.iter().all(is_gone) => format!(
+            "no open connection of {} was found; a failed TLS handshake has no client id, so also ask for its certificate {}\n",
+            plain(asked),
+            plain(name)
+        ),
+        _ => String::new(),
+    }
+}
+
 /// Since when all instances remember ended connections.
 pub(crate) fn memory_notes(memory: &[MemoryView]) -> String {
     let mut out = String::new();
@@ -575,6 +590,19 @@ mod tests {
             let text = client_reports(&view(&response));
             assert_eq!(text.matches("remedy").count(), remedies, "{text}");
         }
+    }
+
+    #[test]
+    fn only_a_device_that_is_gone_and_was_found_by_its_id_gets_a_hint_at_its_certificate() {
+        let open = json!({ "client_id": "valve", "common_name": "SN42" });
+        let mut gone = open.clone();
+        gone["ended"] = json!({ "reason": "client_closed" });
+        let hint = |clients, asked| certificate_hint(&view(&json!({ "clients": clients })), asked);
+        assert!(hint(json!([gone]), "valve").ends_with("also ask for its certificate SN42\n"));
+        assert_eq!(hint(json!([open, gone]), "valve"), "");
+        assert_eq!(hint(json!([gone]), "SN42"), "");
+        gone["common_name"] = "valve".into();
+        assert_eq!(hint(json!([gone]), "valve"), "");
     }
 
     #[test]

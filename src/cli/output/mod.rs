@@ -12,8 +12,8 @@ mod tables;
 
 pub(crate) use cell::{bytes, listed, milliseconds, plain, rate, span};
 pub(crate) use clients::{
-    PrintedEvents, busiest_table, client_reports, clients_table, clock, event_lines, kick_lines,
-    member_notes, memory_notes, traffic,
+    PrintedEvents, busiest_table, certificate_hint, client_reports, clients_table, clock,
+    event_lines, kick_lines, member_notes, memory_notes, traffic,
 };
 pub(crate) use columns::{TableStyle, Width};
 pub(crate) use events::event_sentence;
