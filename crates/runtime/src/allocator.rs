@@ -6,7 +6,7 @@
 
 #![cfg_attr(
     feature = "jemalloc",
-    expect(unsafe_code, reason = "jemalloc has no safe way for these")
+    expect(unsafe_code, reason = "jemalloc and the kernel have no safe way for these")
 )]
 
 /// The options of jemalloc. They are here because `cargo install --git` ignores
@@ -24,8 +24,8 @@
 static OPTIONS: &[u8; 79] =
     b"calloc_madvise_threshold:65536,slab_sizes:1-512:1,tcache_gc_incr_bytes:1048576\0";
 
-/// Frees this thread's read and write buffers, and empties its cache. jemalloc's background threads
-/// then give the pages back to the kernel within ten seconds.
+/// Frees this thread's read and write buffers and its spare stack, and empties its cache.
+/// jemalloc's background threads then give the pages back to the kernel within ten seconds.
 #[cfg(feature = "jemalloc")]
 pub fn release_thread_memory() {
     use std::ptr::null_mut;
@@ -36,6 +36,26 @@ pub fn release_thread_memory() {
     // SAFETY: The name ends with a NUL, and the command neither reads nor writes a value, so
     // jemalloc(3) requires null pointers. It fails only if the cache is turned off.
     unsafe { tikv_jemalloc_sys::mallctl(command.as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
+    release_stack();
+}
+
+/// Gives the pages below the caller's frame back to the kernel. A TLS handshake leaves about 28 KiB
+/// of them resident, which is 2.7 MB with 96 workers.
+#[cfg(feature = "jemalloc")]
+#[inline(never)]
+fn release_stack() {
+    use nix::libc::{MADV_DONTNEED, madvise};
+
+    /// The size is a multiple of every page size, so the kernel does not round it up.
+    #[repr(align(4096))]
+    struct Pages {
+        _bytes: [u8; 64 * 1024],
+    }
+
+    let mut pages = std::mem::MaybeUninit::<Pages>::uninit();
+    // SAFETY: The range is a local variable that nothing reads. If the kernel's pages are larger
+    // than its alignment, the call may fail, and then changes nothing.
+    unsafe { madvise(pages.as_mut_ptr().cast(), size_of::<Pages>(), MADV_DONTNEED) };
 }
 
 /// Does nothing: the system's allocator would keep the pages, and may touch all of a new buffer.
