@@ -121,6 +121,7 @@ impl OldProcesses {
             }
             let has_others = self.last_read.lock().proves_others();
             predecessors.set_other_clients(has_others && are_received);
+            predecessors.recount(view.as_deref());
             if known.is_empty() && !has_others && states.is_empty() {
                 break;
             }

@@ -10,6 +10,8 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Instant;
+use tidegate_runtime::clock::now;
 use tidegate_tier::members::predecessors::{Predecessor, RunningOldProcess, old_processes};
 use tidegate_tier::members::view::ClusterView;
 
@@ -24,6 +26,9 @@ struct State {
     /// The link to the last one is open.
     is_linked: bool,
     has_other_clients: bool,
+    /// The number of old processes at the last count.
+    count: usize,
+    last_exit: Option<Instant>,
 }
 
 impl Predecessors {
@@ -31,6 +36,7 @@ impl Predecessors {
     pub(crate) fn inherit(&self, predecessors: Vec<Predecessor>) {
         let mut state = self.0.lock();
         state.is_linked = true;
+        state.count = predecessors.len();
         for predecessor in predecessors {
             let pid = predecessor.pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
             match pid.map(|pid| pidfd_open(pid, PidfdFlags::empty())) {
@@ -52,6 +58,21 @@ impl Predecessors {
     /// Records whether the kernel lists clients on the listeners that no known process has.
     pub(super) fn set_other_clients(&self, has_other_clients: bool) {
         self.0.lock().has_other_clients = has_other_clients;
+    }
+
+    /// Counts the old processes, to notice that one has ended.
+    pub(super) fn recount(&self, view: Option<&ClusterView>) {
+        let count = self.all(view).len();
+        let mut state = self.0.lock();
+        if count < state.count {
+            state.last_exit = Some(now());
+        }
+        state.count = count;
+    }
+
+    /// When [`Self::recount`] has last found that an old process is gone.
+    pub(crate) fn last_exit(&self) -> Option<Instant> {
+        self.0.lock().last_exit
     }
 
     /// The predecessors that have not ended, the oldest first. `view`: `None` without a cluster.

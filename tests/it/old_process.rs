@@ -12,6 +12,7 @@ use crate::support::wait;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rustix::process::Signal;
 use serde_json::json;
+use tidegate_runtime::clock::wall_ms;
 
 async fn broker() -> FakeBroker {
     FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap()
@@ -155,6 +156,20 @@ async fn by_default_an_old_process_closes_nobody_until_it_gets_sigterm() {
     }
     wait::until("the old process ends", || tier.has_ended(0)).await;
     assert!(!run(&tier, &["status"]).await.contains("old process"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn why_claims_to_remember_nothing_from_before_the_exit_of_an_old_process() {
+    let broker = broker().await;
+    let mut tier = start(&[&broker], |_| {}).await;
+    let clients = connect(&tier, &["a"]).await;
+    let _new = upgrade(&tier, 1).await;
+    wait_counted(&tier, 0, 1).await;
+    let left_at_ms = wall_ms();
+    drop(clients);
+    wait::until("the old process ends", || tier.has_ended(0)).await;
+    let read = async || tier.json(0, "/api/v1/clients/a").await["memory"][0]["since_ms"].as_u64();
+    wait::for_value("a later reach", read, |since_ms| *since_ms > Some(left_at_ms)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,6 +4,7 @@
 use super::past::{self, unix_ms_before};
 use crate::closing::Closer;
 use crate::running::pool_set::PoolSet;
+use crate::running::predecessors::Predecessors;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ pub(crate) struct LiveClients {
     pub(crate) worker_slots: Arc<[WorkerSlot]>,
     pub(crate) pools: PoolSet,
     pub(crate) closer: Arc<Closer>,
+    pub(crate) predecessors: Predecessors,
     /// Only the walker's thread locks them.
     pub(crate) readings: Mutex<TrafficReadings>,
 }
@@ -63,7 +65,8 @@ impl LiveClients {
                 bytes_left > 0
             }));
             view.is_cut |= is_cut;
-            view.memory = vec![past::memory(&self.instance, &self.worker_slots)];
+            let last_exit = self.predecessors.last_exit();
+            view.memory = vec![past::memory(&self.instance, &self.worker_slots, last_exit)];
             let stalled = self.stalled_addresses();
             for client in &mut view.clients {
                 client.stalled = client.ended.is_none()
