@@ -36,7 +36,10 @@ pub fn release_thread_memory() {
     // SAFETY: The name ends with a NUL, and the command neither reads nor writes a value, so
     // jemalloc(3) requires null pointers. It fails only if the cache is turned off.
     unsafe { tikv_jemalloc_sys::mallctl(command.as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
-    release_stack();
+    // With larger pages, it would touch more of the stack than it could return.
+    if procfs::page_size() == 4096 {
+        release_stack();
+    }
 }
 
 /// Gives the pages below the caller's frame back to the kernel. A TLS handshake leaves about 28 KiB
@@ -46,15 +49,14 @@ pub fn release_thread_memory() {
 fn release_stack() {
     use nix::libc::{MADV_DONTNEED, madvise};
 
-    /// The size is a multiple of every page size, so the kernel does not round it up.
+    /// Its size is a multiple of every page size, so the kernel does not round it up.
     #[repr(align(4096))]
     struct Pages {
         _bytes: [u8; 64 * 1024],
     }
 
     let mut pages = std::mem::MaybeUninit::<Pages>::uninit();
-    // SAFETY: The range is a local variable that nothing reads. If the kernel's pages are larger
-    // than its alignment, the call may fail, and then changes nothing.
+    // SAFETY: The range is a local variable that nothing reads.
     unsafe { madvise(pages.as_mut_ptr().cast(), size_of::<Pages>(), MADV_DONTNEED) };
 }
 
