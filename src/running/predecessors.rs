@@ -28,7 +28,7 @@ struct State {
     has_other_clients: bool,
     /// The number of old processes at the last count.
     count: usize,
-    last_exit: Option<Instant>,
+    missed_at: Option<Instant>,
 }
 
 impl Predecessors {
@@ -60,19 +60,20 @@ impl Predecessors {
         self.0.lock().has_other_clients = has_other_clients;
     }
 
-    /// Counts the old processes, to notice that one has ended.
+    /// Counts the old processes, to notice that one has ended or cannot be queried.
     pub(super) fn recount(&self, view: Option<&ClusterView>) {
-        let count = self.all(view).len();
+        let all = self.all(view);
         let mut state = self.0.lock();
-        if count < state.count {
-            state.last_exit = Some(now());
+        if all.len() < state.count || all.iter().any(|old| !old.is_received) {
+            state.missed_at = Some(now());
         }
-        state.count = count;
+        state.count = all.len();
     }
 
-    /// When [`Self::recount`] has last found that an old process is gone.
-    pub(crate) fn last_exit(&self) -> Option<Instant> {
-        self.0.lock().last_exit
+    /// When [`Self::recount`] has last missed an old process. No query finds the connections that
+    /// have ended there before.
+    pub(crate) fn missed_at(&self) -> Option<Instant> {
+        self.0.lock().missed_at
     }
 
     /// The predecessors that have not ended, the oldest first. `view`: `None` without a cluster.

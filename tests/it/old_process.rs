@@ -168,8 +168,23 @@ async fn why_claims_to_remember_nothing_from_before_the_exit_of_an_old_process()
     let left_at_ms = wall_ms();
     drop(clients);
     wait::until("the old process ends", || tier.has_ended(0)).await;
+    wait_reach_after(&tier, left_at_ms).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn why_claims_to_remember_nothing_beside_an_old_process_that_it_cannot_ask() {
+    let broker = broker().await;
+    let tier = start(&[&broker], without_cluster).await;
+    let _clients = connect(&tier, &["a"]).await;
+    let _new = upgrade(&tier, 1).await;
+    wait_counted(&tier, 0, 1).await;
+    wait_reach_after(&tier, wall_ms()).await;
+}
+
+/// Waits until the first instance reports that its memory of ended connections begins later.
+async fn wait_reach_after(tier: &Tier, unix_ms: u64) {
     let read = async || tier.json(0, "/api/v1/clients/a").await["memory"][0]["since_ms"].as_u64();
-    wait::for_value("a later reach", read, |since_ms| *since_ms > Some(left_at_ms)).await;
+    wait::for_value("a later reach", read, |since_ms| *since_ms > Some(unix_ms)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -65,8 +65,8 @@ impl LiveClients {
                 bytes_left > 0
             }));
             view.is_cut |= is_cut;
-            let last_exit = self.predecessors.last_exit();
-            view.memory = vec![past::memory(&self.instance, &self.worker_slots, last_exit)];
+            let missed_at = self.predecessors.missed_at();
+            view.memory = vec![past::memory(&self.instance, &self.worker_slots, missed_at)];
             let stalled = self.stalled_addresses();
             for client in &mut view.clients {
                 client.stalled = client.ended.is_none()

@@ -49,15 +49,15 @@ pub(super) fn ended_clients(
     (found.into_iter().map(|(.., client)| client).collect(), is_cut || places.is_cut())
 }
 
-/// How far back the instance remembers ended connections. `last_exit`: when an old process has
-/// ended, and taken the past of its clients with it.
+/// How far back the instance remembers ended connections. `missed_at`: when an old process was last
+/// found ended or out of reach, together with the past of its clients.
 pub(super) fn memory(
     instance: &str,
     workers: &[WorkerSlot],
-    last_exit: Option<Instant>,
+    missed_at: Option<Instant>,
 ) -> MemoryView {
     let of_workers = workers.iter().map(|worker| worker.registry.reach());
-    let of_old_processes = last_exit.map(|at| EndReach { since: at, frequent_since: at });
+    let of_old_processes = missed_at.map(|at| EndReach { since: at, frequent_since: at });
     let reach = of_workers.chain(of_old_processes).reduce(EndReach::and);
     let unix_ms = |at: Instant| unix_ms_before(now().saturating_duration_since(at));
     MemoryView {
