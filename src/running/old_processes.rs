@@ -44,7 +44,8 @@ struct SocketCount {
     all: u64,
     own: u64,
     /// Further connections that may be in `all`: those of this process that ended during the read,
-    /// and those that old processes have published.
+    /// those of its former listeners, whose address a renamed one still has, and those that old
+    /// processes have published.
     explained: u64,
 }
 
@@ -142,15 +143,17 @@ impl OldProcesses {
         let all = reading.await.map_err(io::Error::other)??;
         let own = self.own_connections();
         let closed = self.own_closes().saturating_sub(closes_before);
-        Ok(SocketCount { all, own, explained: closed + self.published().unwrap_or(0) })
+        let open: u64 = self.counts.totals().iter().map(|total| total.open).sum();
+        let of_former_listeners = open.saturating_sub(own);
+        let explained = closed + of_former_listeners + self.published().unwrap_or(0);
+        Ok(SocketCount { all, own, explained })
     }
 
     fn own_closes(&self) -> u64 {
         self.counts.totals().iter().flat_map(|total| total.closed.0).sum()
     }
 
-    /// The connections of this process, without those of removed listeners, which the read of the
-    /// table leaves out as well.
+    /// The connections of this process, without those of listeners that were removed or renamed.
     fn own_connections(&self) -> u64 {
         let listeners = self.listeners.load();
         let mut totals = self.counts.totals();

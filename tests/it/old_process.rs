@@ -188,6 +188,20 @@ async fn wait_reach_after(tier: &Tier, unix_ms: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_clients_of_a_listener_that_a_reload_has_renamed_are_no_old_process() {
+    let broker = broker().await;
+    let mut tier = start(&[&broker], without_cluster).await;
+    let _of_old = connect(&tier, &["a"]).await;
+    let _new = upgrade(&tier, 1).await;
+    wait_counted(&tier, 0, 1).await;
+    let _own = connect(&tier, &["b"]).await;
+    reload_with(&tier, "listener-1", "renamed").await;
+    tier.kill(0);
+    wait_counted(&tier, 1, 0).await;
+    run(&tier, &["kick", "nobody"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_a_cluster_commands_name_each_old_process_until_it_has_ended() {
     let (emptied, other) = (broker().await, broker().await);
     let mut tier = start(&[&emptied, &other], without_cluster).await;
