@@ -185,7 +185,8 @@ command_devices() {
 #
 #   testbed.sh distance [ROW]... [--megabits N]    all rows take five minutes. A ROW may be a pattern; --list prints their names
 #
-# RELEASED is the binary of the last release, whose memory is compared as well. Needs /dev/net/tun and network namespaces.
+# RELEASED is the binary of the last release, whose memory is compared as well. Build both with the same profile, because the kernel
+# tunes its buffers to the speed of the reader. Needs /dev/net/tun and network namespaces.
 # Exits with 0 if no row is worse behind tidegate, with 1 if one is, and with 2 if one has no result.
 command_distance() {
     launch distance "$@"
