@@ -25,6 +25,8 @@ impl ResolvConf {
         // It would also let a `search` without a domain clear the list, whereas glibc skips that.
         let lines: Vec<_> =
             text.lines().map(|line| if is_empty_search(line) { "" } else { line }).collect();
+        let mut zones = Vec::new();
+        let lines: Vec<_> = lines.iter().map(|line| with_numbered_zone(line, &mut zones)).collect();
         let (conf, errors) = Config::parse_with_errors(lines.join("\n").as_bytes());
         let mut warnings: Vec<_> = errors.iter().filter_map(warning).collect();
         let mut search = Vec::new();
@@ -45,7 +47,10 @@ impl ResolvConf {
         }
         let servers = conf.nameservers.into_iter().map(|server| match server {
             ScopedIp::V4(address) => (address.into(), None),
-            ScopedIp::V6(address, zone) => (address.into(), zone),
+            ScopedIp::V6(address, zone) => {
+                let zone = zone.and_then(|index| zones.get(index.parse::<usize>().ok()?));
+                (address.into(), zone.map(|zone| (*zone).to_owned()))
+            }
         });
         Self { servers: servers.collect(), search, ndots: conf.ndots as usize, warnings }
     }
@@ -53,6 +58,19 @@ impl ResolvConf {
 
 fn is_empty_search(line: &str) -> bool {
     line.split(['#', ';']).next().map(str::trim) == Some("search")
+}
+
+/// Moves the zone of a `nameserver` line into `zones`, and writes its index instead. The library
+/// takes only letters and digits there, which excludes interfaces such as `eth0.100` and `br-lan`.
+fn with_numbered_zone<'a>(line: &'a str, zones: &mut Vec<&'a str>) -> String {
+    let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
+    match (words.next(), words.next().and_then(|server| server.split_once('%'))) {
+        (Some("nameserver"), Some((address, zone))) if !zone.is_empty() => {
+            zones.push(zone);
+            format!("nameserver {address}%{}", zones.len() - 1)
+        }
+        _ => line.to_owned(),
+    }
 }
 
 /// `None` for keywords and options that only other resolvers know. The library counts lines from 0.
@@ -137,5 +155,18 @@ mod tests {
         let address = "fe80::1".parse().unwrap();
         let expected = [(address, Some("eth0".to_owned())), (address, Some("2".to_owned()))];
         assert_eq!(conf.servers, expected);
+    }
+
+    #[test]
+    fn a_zone_may_be_any_name_of_an_interface() {
+        for zone in ["eth0.100", "br-lan", "wg_0", "enp3s0f1.20"] {
+            let text = format!(
+                "nameserver dns%eth9\nnameserver fd00::1 # 100%\n\tnameserver fe80::53%{zone}; dhcp"
+            );
+            let conf = parse(text.as_bytes());
+            let link_local = ("fe80::53".parse().unwrap(), Some(zone.to_owned()));
+            assert_eq!(conf.servers, [("fd00::1".parse().unwrap(), None), link_local]);
+            assert_eq!(conf.warnings, ["line 1 has no IP address"]);
+        }
     }
 }
