@@ -1,6 +1,7 @@
 //! TLS settings that HAProxy and NGINX have in common: versions, cipher suites, groups, revocation.
 
-use crate::ciphers::{self, CipherChoice, TLS13_SUITES};
+use crate::ciphers::{self, CipherChoice, TLS12_SUITES, TLS13_SUITES};
+use crate::differences::LEGACY_SUITES;
 use crate::ledger::Line;
 use crate::note::NoteLevel;
 use crate::value::{TomlTable, TomlValue};
@@ -25,6 +26,8 @@ pub(crate) type LineValue<'a> = (&'a Line<'a>, &'a str);
 pub(crate) struct Negotiable<'a> {
     /// The line for comments about versions.
     pub(crate) line: &'a Line<'a>,
+    /// The line that turns TLS on.
+    pub(crate) port: &'a Line<'a>,
     /// TLS 1.0 or 1.1.
     pub(crate) has_old_versions: bool,
     pub(crate) has_tls12: bool,
@@ -37,8 +40,7 @@ impl Negotiable<'_> {
     /// Sets `ciphers` and `min_version`. tidegate does not offer a version for which `ciphers` has
     /// no suite.
     pub(crate) fn apply(&self, tls: &mut TomlTable) {
-        let all = ciphers::tls12_suites();
-        let choice = self.tls12_suites.filter(|_| self.has_tls12).and_then(tls12_choice);
+        let choice = self.choice_before_tls13();
         if self.has_old_versions {
             let allows = choice.as_ref().is_some_and(|choice| choice.allows_old_versions);
             let (level, text) = if allows {
@@ -51,48 +53,56 @@ impl Negotiable<'_> {
             };
             self.line.note(level, "TLS 1.0, TLS 1.1", text);
         }
-        let mut old = choice.map_or_else(|| all.clone(), |choice| choice.suites);
+        let mut old = choice.map_or_else(|| TLS12_SUITES.to_vec(), |choice| choice.suites);
         old.retain(|_| self.has_tls12);
         let mut new = TLS13_SUITES.to_vec();
-        if let Some((_, list)) = self.tls13_suites {
+        if let Some((line, list)) = self.tls13_suites.filter(|_| self.has_tls13) {
             new.retain(|suite| list.split(':').any(|word| word == *suite));
+            for name in list.split(':').filter(|name| name.contains("_CCM_")) {
+                line.note(NoteLevel::Todo, name, LEGACY_SUITES);
+            }
         }
         new.retain(|_| self.has_tls13);
         if old.is_empty() && new.is_empty() {
             let text = "tidegate has none of the versions and cipher suites that are allowed here";
             return self.line.note(NoteLevel::Closes, "TLS", text);
         }
-        if new.len() < TLS13_SUITES.len() || (!old.is_empty() && old.len() < all.len()) {
+        if new.len() < TLS13_SUITES.len() || (!old.is_empty() && old.len() < TLS12_SUITES.len()) {
             tls.set("ciphers", [&*new, &*old].concat());
         }
         if old.is_empty() {
             tls.set("min_version", "1.3");
         }
     }
-}
 
-fn tls12_choice((line, list): LineValue<'_>) -> Option<CipherChoice<'_>> {
-    let unknown = |word: &&str| {
-        line.note(
-            NoteLevel::Closes,
-            word,
-            "its effect on the cipher suites is unknown; write ciphers",
-        );
-    };
-    let choice = ciphers::evaluate(list).inspect_err(unknown).ok()?;
-    // A missing DHE suite with GCM or ChaCha20 needs no TODO, because its clients also have ECDHE.
-    // Clients with CBC suites often have nothing else.
-    let is_replaced = |name: &str| {
-        name.starts_with("DHE-") && (name.contains("GCM") || name.contains("CHACHA20"))
-    };
-    let text = "tidegate does not have these cipher suites; devices that support no other need a change (docs/certificates.md)";
-    for name in choice.missing.iter().filter(|name| !is_replaced(name)) {
-        line.note(NoteLevel::Todo, name, text);
+    /// Evaluates the suites of TLS 1.2 and older, and reports those that tidegate lacks. `None`: the
+    /// source has no such version, no list, or one with an unknown effect.
+    fn choice_before_tls13(&self) -> Option<CipherChoice<'_>> {
+        if !self.has_tls12 && !self.has_old_versions {
+            return None;
+        }
+        let Some((line, list)) = self.tls12_suites else {
+            // The defaults of both proxies have CBC and RSA key exchange.
+            self.port.note(NoteLevel::Todo, "ssl without a cipher list", LEGACY_SUITES);
+            return None;
+        };
+        let choice = match ciphers::evaluate(list) {
+            Ok(choice) => choice,
+            Err(word) => {
+                let text = "its effect on the cipher suites is unknown; write ciphers";
+                line.note(NoteLevel::Closes, word, text);
+                line.note(NoteLevel::Todo, "ciphers", LEGACY_SUITES);
+                return None;
+            }
+        };
+        for name in &choice.missing {
+            line.note(NoteLevel::Todo, name, LEGACY_SUITES);
+        }
+        if choice.missing.is_empty() && (choice.allows_legacy || choice.suites.is_empty()) {
+            line.note(NoteLevel::Todo, "ciphers", LEGACY_SUITES);
+        }
+        Some(choice)
     }
-    if choice.suites.is_empty() {
-        line.note(NoteLevel::Todo, "ciphers", text);
-    }
-    Some(choice)
 }
 
 pub(crate) fn groups(tls: &mut TomlTable, (line, list): LineValue<'_>) {

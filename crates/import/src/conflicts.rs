@@ -15,8 +15,12 @@ pub(crate) fn merge(first: &mut DraftListener, second: &DraftListener) -> bool {
     if !is_same || first.notes.closes() || second.notes.closes() {
         return false;
     }
-    let known = certificates(&first.settings);
     let mut more = certificates(&second.settings);
+    if second.is_default_server {
+        // Clients without a known server name get the first certificate.
+        more = certificates(&std::mem::replace(&mut first.settings, second.settings.clone()));
+    }
+    let known = certificates(&first.settings);
     more.retain(|certificate| !known.contains(certificate));
     first.settings.append("tls.certificates", more);
     first.notes.extend(second.notes.clone());
@@ -35,7 +39,8 @@ fn without_certificates(settings: &TomlTable) -> TomlTable {
     settings
 }
 
-fn certificates(settings: &TomlTable) -> Vec<TomlValue> {
+/// The pairs of `cert` and `key` in a listener's settings.
+pub(crate) fn certificates(settings: &TomlTable) -> Vec<TomlValue> {
     let own = settings.get("tls.cert").zip(settings.get("tls.key"));
     let mut all = Vec::from_iter(own.map(|(cert, key)| pair(cert.clone(), key.clone()).into()));
     if let Some(TomlValue::List(more)) = settings.get("tls.certificates") {

@@ -13,6 +13,10 @@ pub(crate) const SOCKET_BUFFERS: &str =
 pub(crate) const NO_STAPLING: &str =
     "tidegate staples no OCSP responses, so clients that demand one fail";
 
+pub(crate) const LEGACY_SUITES: &str = "devices may use cipher suites here that tidegate does not have, such as those with CBC or RSA key exchange. A device that has no other is refused, unless you set legacy_pool in the tls of its listener (docs/certificates.md#old-devices)";
+
+pub(crate) const OTHER_CERTIFICATE: &str = "several certificates serve the same clients, so a device may get another one than before: of RSA and ECDSA, tidegate prefers ECDSA whatever the order of the cipher suites, and then the one that expires last. If devices trust or pin only one of them, remove the others";
+
 pub(crate) const ATTEMPTS: &str =
     "not converted: each attempt goes to another broker, up to attempts_max of the pool";
 

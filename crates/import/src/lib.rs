@@ -30,6 +30,7 @@ mod ports;
 mod protocol;
 mod ranges;
 mod resolver;
+mod shared_names;
 mod sources;
 mod time;
 mod unread;

@@ -2,7 +2,9 @@
 
 use crate::AddressList;
 use crate::access::ConvertedAccess;
-use crate::differences::{NO_STICK_TABLE, OTHER_HASH, WAITS_FOR_BROKER};
+use crate::differences::{
+    LEGACY_SUITES, NO_STICK_TABLE, OTHER_CERTIFICATE, OTHER_HASH, WAITS_FOR_BROKER,
+};
 use crate::ledger::Statement;
 use crate::note::{LeftOutLines, Note, NoteLevel, Notes, SourcePos};
 use crate::ports::UnconvertedPort;
@@ -10,7 +12,7 @@ use crate::protocol::MqttBrokers;
 use crate::resolver::{self, DraftResolver};
 use crate::sources::{FileAccess, ImportError, InputFiles};
 use crate::value::{TomlTable, TomlValue};
-use crate::{conflicts, dashboard, unread};
+use crate::{conflicts, dashboard, shared_names, unread};
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -78,6 +80,7 @@ impl DraftProtocol {
 }
 
 #[derive(Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about the source")]
 pub(crate) struct DraftListener {
     pub(crate) pos: SourcePos,
     /// Where the listener comes from: `frontend mqtt`.
@@ -95,6 +98,8 @@ pub(crate) struct DraftListener {
     pub(crate) counters: Vec<String>,
     /// The line and the word that turn session tickets off.
     pub(crate) tickets_off: Option<(SourcePos, &'static str)>,
+    /// Of the servers of NGINX on this port, it gets the clients without a known server name.
+    pub(crate) is_default_server: bool,
     /// The source has read HTTP on this port, and tidegate only forwards it.
     pub(crate) is_dashboard: bool,
     /// It may be for a web application, so it is commented out and must not affect the others.
@@ -449,6 +454,7 @@ impl<'f> DraftConfig<'f> {
         conflicts::tickets(self);
         self.drop_unusable_affinity();
         unread::report(self);
+        shared_names::report(self);
         self.drop_unused_pools();
         self.comment_out_guessed_pools();
         conflicts::limits(self);
@@ -462,7 +468,9 @@ impl<'f> DraftConfig<'f> {
         let mut common = Notes::default();
         for notes in self.all_notes() {
             let is_common = |note: &Note, _| {
-                note.level == NoteLevel::Explains && counts.get(&note.text) > Some(&1)
+                // These TODOs ask one question about the devices, however many ports they use.
+                [LEGACY_SUITES, OTHER_CERTIFICATE].contains(&&*note.text)
+                    || (note.level == NoteLevel::Explains && counts.get(&note.text) > Some(&1))
             };
             common.extend(notes.split_off(is_common));
         }

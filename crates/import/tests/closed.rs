@@ -38,6 +38,7 @@ fn convert(files: &[(&str, &str)]) -> ImportOutput {
 
 const HAPROXY: &str = "global
  ssl-default-bind-options ssl-min-ver TLSv1.2
+ ssl-default-bind-ciphers ECDHE+AESGCM
 defaults
  mode tcp
 frontend mqtt
@@ -56,6 +57,7 @@ backend two
 
 const NGINX: &str = "stream {
  ssl_protocols TLSv1.2 TLSv1.3 ;
+ ssl_ciphers ECDHE+AESGCM ;
  limit_conn_zone $remote_addr zone=z:1m;
  geo $pool {
  default one ;
@@ -334,7 +336,7 @@ fn has_todo(result: &ImportOutput, part: &str) -> bool {
 const PLACES: [(&str, &str); 2] = [
     (
         "haproxy",
-        "global\n <global>\nlisten m\n bind :8883 ssl crt a.pem <bind>\n <line>\n server a 10.0.0.1:8883 ssl verify none <server>\n",
+        "global\n ssl-default-bind-ciphers ECDHE+AESGCM\n <global>\nlisten m\n bind :8883 ssl crt a.pem <bind>\n <line>\n server a 10.0.0.1:8883 ssl verify none <server>\n",
     ),
     (
         "nginx",

@@ -223,7 +223,7 @@ fn affinity_is_strict_unless_the_original_bounds_the_load() {
 
 #[test]
 fn certificates_are_found_in_their_stores() {
-    let stores = "global\n crt-base /c\n key-base /k\n dns-accept-family ipv4\ncrt-store web\n crt-base /web\n load crt a.crt key a.key alias a\n \
+    let stores = "global\n crt-base /c\n key-base /k\n dns-accept-family ipv4\n ssl-default-bind-ciphers ECDHE+AESGCM\ncrt-store web\n crt-base /web\n load crt a.crt key a.key alias a\n \
         load crt b.pem\ncrt-store\n load crt c.crt key c.key\n";
     for (lines, cert, key) in [
         ("ssl crt @web/a", "/web/a.crt", "/k/a.key"),
@@ -254,7 +254,7 @@ fn tls13_is_on_without_ssl_protocols_if_the_release_of_nginx_is_known_to_have_it
         ("", "proxy_protocol v2;", true, 0),
     ] {
         let text = format!(
-            "stream {{ server {{ listen 8883 ssl; ssl_certificate a; ssl_certificate_key a; proxy_pass 10.0.0.1:1883; {line} }} }}"
+            "stream {{ server {{ listen 8883 ssl; ssl_certificate a; ssl_certificate_key a; ssl_ciphers ECDHE+AESGCM:ECDHE+CHACHA20; proxy_pass 10.0.0.1:1883; {line} }} }}"
         );
         let files = [("f", &*text), ("$NGINX_VERSION", version)];
         let result = import(&["f".to_owned()], &Folder(&files)).unwrap();
@@ -266,7 +266,8 @@ fn tls13_is_on_without_ssl_protocols_if_the_release_of_nginx_is_known_to_have_it
 #[test]
 fn a_stapled_response_beside_a_certificate_gets_a_todo() {
     for (bind, todos) in [("ssl crt a.pem", 0), ("ssl crt stapled.pem", 1)] {
-        assert_eq!(convert(&haproxy_websocket(bind, "")).todos, todos, "{bind}");
+        let bind = format!("{bind} ciphers ECDHE+AESGCM");
+        assert_eq!(convert(&haproxy_websocket(&bind, "")).todos, todos, "{bind}");
     }
 }
 

@@ -5,6 +5,7 @@ The same clients get the same results from both: the broker that they reach, the
 
 import asyncio
 import itertools
+import random
 
 import pytest
 
@@ -255,3 +256,38 @@ async def test_nginx_with_a_websocket(bed):
     await beside_nginx(bed, 8083, f"http {{\n{NGINX_HTTP}{server}}}\n")
     await assert_both("a", port=8083, ws_path="/mqtt")
     await assert_both(REFUSED, port=8083, ws_path="/other")
+
+
+CIPHER_WORDS = """ALL DEFAULT HIGH MEDIUM COMPLEMENTOFDEFAULT COMPLEMENTOFALL RSA kRSA aRSA ECDSA aECDSA DH DHE EDH kEDH ECDH ECDHE EECDH kECDHE
+AES AES128 AES256 AESGCM AESCCM AESCCM8 CHACHA20 ARIA ARIA128 ARIAGCM CAMELLIA CAMELLIA256 CBC SHA SHA1 SHA256 SHA384 MD5 SSLv3 TLSv1 TLSv1.2
+aNULL eNULL PSK DSS"""
+CIPHER_NAMES = ("AES128-SHA", "AES256-GCM-SHA384", "ECDHE-RSA-AES128-SHA256", "ECDHE-RSA-AES256-GCM-SHA384", "DHE-RSA-AES128-GCM-SHA256")
+# Each list has one suite that tidegate has, too. Only some builds of OpenSSL have the excluded ciphers.
+CIPHER_LIST_END = "!3DES:!RC4:!SEED:!IDEA:ECDHE-ECDSA-CHACHA20-POLY1305"
+
+
+def generated_cipher_list(dice):
+    def word():
+        aliases = "+".join(dice.sample(CIPHER_WORDS.split(), dice.choice((1, 1, 2))))
+        return dice.choice(("", "", "", "!", "!", "-", "+")) + (dice.choice(CIPHER_NAMES) if dice.random() < 0.15 else aliases)
+
+    start = dice.choice(("", "", "DEFAULT:", "HIGH:!kRSA:", "HIGH:!CBC:", "ECDHE:!SHA:", "!CBC:", "!RSA:!SHA:!SHA256:"))
+    return start + ":".join([*(word() for _ in range(dice.randint(1, 5))), CIPHER_LIST_END])
+
+
+async def test_a_cipher_list_gets_a_todo_exactly_if_openssl_finds_cbc_or_rsa_key_exchange_in_it(bed):
+    dice, verdicts = random.Random(1), []
+    # tidegate cannot know that this machine's OpenSSL lacks DHE.
+    without_dhe = ":!DHE" if (await call("openssl", "ciphers", "DHE")).returncode else ""
+    for ciphers in (generated_cipher_list(dice) + without_dhe for _ in range(200)):
+        listed = await call("openssl", "ciphers", "-stdname", ciphers)
+        # Such as "TLS_RSA_WITH_AES_128_CBC_SHA - AES128-SHA SSLv3 Kx=RSA Au=RSA Enc=AES(128) Mac=SHA1".
+        suites = [line.split() for line in listed.stdout.splitlines()]
+        usable = [suite for suite in suites if suite[4] in ("Kx=RSA", "Kx=DH", "Kx=ECDH") and suite[5] in ("Au=RSA", "Au=ECDSA")]
+        if not any(suite[2] == "ECDHE-ECDSA-CHACHA20-POLY1305" for suite in usable):
+            continue
+        verdicts.append(any("_CBC_" in suite[0] or suite[4] == "Kx=RSA" for suite in usable))
+        source = bed.write("ours.cfg", f"listen mqtt\n bind :8883 ssl crt site.pem ciphers {ciphers}\n server a {A}:1883\n")
+        imported = await call(binary(), "import", str(source))
+        assert imported.stdout.count("legacy_pool") == verdicts[-1], ciphers
+    assert min(verdicts.count(True), verdicts.count(False)) >= 30

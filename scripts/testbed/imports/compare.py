@@ -2,6 +2,7 @@
 
 The result of `import` runs on the old host, and that of `init --from` on a new one. Neither may serve a client that the original refuses.
 Without a TODO, each must serve the same clients on every port that it does not name as left out, also after the address lists have changed.
+The TODO that names legacy_pool excuses only the clients that have nothing but CBC.
 """
 
 import argparse
@@ -26,7 +27,7 @@ from ..process import SETUP_TIMEOUT_S, Process, SetupError
 from . import emqx, haproxy, hosts, nginx, pki, results
 from .brokers import Brokers
 from .case import NEW_PUBLIC, OLD_INNER, OLD_PUBLIC, Case, Dice
-from .probes import Outcome, Probe, Prober, first_probes, variations
+from .probes import ONLY_CBC, Outcome, Probe, Prober, first_probes, variations
 from .results import Result
 
 SUITES = ("haproxy", "nginx", "emqx")
@@ -120,6 +121,8 @@ def _differences(result: Result, original: _Original, folder: Path, prober: Prob
     public = original.public if result.address == NEW_PUBLIC else {}
     describe = lambda probe, theirs: f"{probe}: original {theirs[probe]}, tidegate {ours[probe]}"
     promised = [probe for probe in ours if not result.has_todo and probe.port not in result.left_out]
+    if result.warns_of_old_devices:
+        promised = [probe for probe in promised if probe.tls != ONLY_CBC]
     return {
         "served wrongly": [describe(probe, theirs) for probe in ours if ours[probe].served > theirs[probe].served],
         "opened to the public": [describe(probe, public) for probe in ours if public and ours[probe].served > public[probe].served],

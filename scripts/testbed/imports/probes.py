@@ -21,7 +21,10 @@ TIMEOUT_S = 5.0
 # More than any limit in the grammars.
 CROWD = 6
 
-_HANDSHAKES = ("TLSv1.3", "TLSv1.2", "ECDHE-ECDSA-AES128-GCM-SHA256", "ECDHE-ECDSA-CHACHA20-POLY1305")
+# The cipher suites of an old device.
+ONLY_CBC = "ECDHE+CBC"
+
+_HANDSHAKES = ("TLSv1.3", "TLSv1.2", "ECDHE-ECDSA-AES128-GCM-SHA256", "ECDHE-ECDSA-CHACHA20-POLY1305", ONLY_CBC)
 
 
 @dataclass(frozen=True)
@@ -30,7 +33,7 @@ class Probe:
     source: str = SOURCES[0]
     # The address in its PROXY header.
     claims: str | None = None
-    # "any", a version, or a cipher suite of TLS 1.2. None: no TLS.
+    # "any", a version, or a cipher list for TLS 1.2. None: no TLS.
     tls: str | None = None
     certificate: str | None = None
     server_name: str | None = None

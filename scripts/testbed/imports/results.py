@@ -12,6 +12,8 @@ from .case import WILDCARD, Case
 
 # The exit code of both commands if a listener is commented out, or `check` refuses the result.
 EXIT_REFUSED = 64
+# The key that the TODO about old devices names.
+LEGACY_POOL = "legacy_pool"
 
 
 @dataclass(frozen=True)
@@ -28,8 +30,17 @@ class Result:
     host: list[str]
 
     @property
+    def _todos(self) -> list[str]:
+        return re.findall(r"(?m)^# TODO .*", self.text.replace("\n#   ", " "))
+
+    @property
     def has_todo(self) -> bool:
-        return "\n# TODO " in self.text
+        """Apart from the TODO about old devices, which most sources with TLS get, and which excuses only those devices."""
+        return any(LEGACY_POOL not in todo for todo in self._todos)
+
+    @property
+    def warns_of_old_devices(self) -> bool:
+        return any(LEGACY_POOL in todo for todo in self._todos)
 
     @property
     def binds(self) -> list[tuple[str, int]]:

@@ -62,6 +62,7 @@ pub(super) fn set<'a>(
         let has = |index: usize| versions.get(index) == Some(&true);
         let negotiable = Negotiable {
             line: all.named(&["ssl-min-ver"]).last().map_or(line, |parameter| parameter.line),
+            port: line,
             has_old_versions: (0..TLS12).any(has),
             has_tls12: has(TLS12),
             has_tls13: has(TLS13),
@@ -140,6 +141,7 @@ fn certificate<'a>(
     files: &dyn FileAccess,
 ) {
     let mut pairs: Vec<TomlTable> = Vec::new();
+    let mut default_folder = None;
     for parameter in
         parameters.named(&["default-crt"]).chain(parameters.named(&["crt", "crt-list"]))
     {
@@ -156,11 +158,18 @@ fn certificate<'a>(
                 let text = "a listener has one cert_dir; write the certificates of the other directories into certificates";
                 parameter.report(NoteLevel::Todo, text);
             }
-            Some(folder) => tls.set("cert_dir", folder),
+            Some(folder) => {
+                tls.set("cert_dir", folder);
+                default_folder = pairs.is_empty().then_some(parameter);
+            }
         }
     }
     for line in ledger.all(&["ssl-f-use"]) {
         pairs.extend(of_frontend(line, parameters, global, files));
+    }
+    if let Some(parameter) = default_folder.filter(|_| !pairs.is_empty()) {
+        let text = "clients without a known server name got the first certificate of this directory, and now get cert; write that certificate as cert and key, and move the present one into certificates";
+        parameter.report(NoteLevel::Todo, text);
     }
     // HAProxy staples the response that it finds beside a certificate.
     let mut paths = pairs.iter().filter_map(|pair| pair.get("cert")?.text());

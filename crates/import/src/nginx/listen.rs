@@ -153,6 +153,8 @@ pub(super) fn socket(
         }
     }
     scope::parameter(line, "ipv6only");
+    listener.is_default_server =
+        line.from(2).iter().any(|word| is_listed("default default_server", word));
     scope::ignore_parameters(line, "bind default default_server deferred fastopen reuseport");
 }
 

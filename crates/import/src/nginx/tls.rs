@@ -2,7 +2,7 @@
 
 use super::scope::{self, Definitions};
 use crate::certificates::{self, Negotiable};
-use crate::differences::{NO_STAPLING, RECORD_SIZE, SESSION_LIFETIME};
+use crate::differences::{NO_STAPLING, OTHER_CERTIFICATE, RECORD_SIZE, SESSION_LIFETIME};
 use crate::ledger::{Difference, Line, WordLedger, is_listed};
 use crate::note::NoteLevel;
 use crate::sources::FileAccess;
@@ -49,6 +49,7 @@ pub(super) fn settings<'a>(
     let suites = ledger.last_named("ssl_conf_command", "Ciphersuites");
     let negotiable = Negotiable {
         line: protocols.unwrap_or(listen),
+        port: listen,
         has_old_versions: ["SSLv2", "SSLv3", "TLSv1", "TLSv1.1"].map(has).contains(&true),
         has_tls12: has("TLSv1.2") || protocols.is_none(),
         has_tls13: has("TLSv1.3") || (protocols.is_none() && default_has_tls13 == Some(true)),
@@ -108,6 +109,12 @@ fn certificate(tls: &mut TomlTable, ledger: &WordLedger<'_>, definitions: &Defin
     });
     tls.extend(pairs.next().unwrap_or_default());
     tls.append("certificates", pairs.map(Into::into).collect());
+    // NGINX chooses among them by the cipher suites, whatever names they have.
+    if tls.has("certificates") {
+        for line in ledger.all(&["ssl_certificate"]) {
+            line.note(NoteLevel::Todo, "ssl_certificate", OTHER_CERTIFICATE);
+        }
+    }
 }
 
 fn client_auth(tls: &mut TomlTable, ledger: &WordLedger<'_>, definitions: &Definitions<'_>) {
