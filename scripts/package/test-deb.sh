@@ -2,8 +2,8 @@
 # Builds the Debian package and tests it in a container with systemd: ./scripts/package/test-deb.sh [--binary FILE | --package FILE]
 #
 # Tests installation, start, a message over TLS, sandboxing, reloads, an invalid configuration, a crash, a hang, an upgrade beside needrestart,
-# remove and purge, and apt from the last release and back. Clients connect during reloads, crashes and upgrades, and none may be refused.
-# With the files of `init`, the service is killed and stopped under clients with wills.
+# a stop after an upgrade, remove and purge, and apt from the last release and back. Clients connect during reloads, crashes and upgrades,
+# and none may be refused. With the files of `init`, the service is killed and stopped under clients with wills.
 # Finally, a new container takes over from an old one. Takes two minutes, and a minute more on the first run, which builds the container's image.
 #
 # --binary FILE  packages this binary [default: builds a release]
@@ -318,6 +318,37 @@ clients "$box" "killed after an upgrade" killed
 within kill -0 "$old" 2>/dev/null && fail "the old process still runs"
 docker exec "$box" pkill -TERM -f 'visitors 8883'
 wait "$tls"
+
+# ends_gracefully COMMAND PROCESSES VISITOR...: upgrades under twenty such clients, which leaves so many processes. `systemctl COMMAND`
+# follows without a daemon-reload, after which systemd would treat the new process as its own.
+ends_gracefully() {
+    local command=$1 processes=$2 visitor cursor drained
+    docker exec "$box" "${visitors[@]}" "${@:3}" --stay 20 >"$state/staying" &
+    visitor=$!
+    wait_until "clients that stay" grep -q ready "$state/staying"
+    within dpkg --install /tidegate.deb >/dev/null
+    wait_until "$processes processes" within sh -c "pgrep --count --exact tidegate | grep -qx $processes"
+    cursor=$(within journalctl --lines 0 --show-cursor | sed -n 's/^-- cursor: //p')
+    within systemctl "$command" tidegate
+    within journalctl --sync
+    within journalctl --unit tidegate --after-cursor "$cursor" --output cat >"$state/log"
+    drained=$(grep -c 'reason="drained"' "$state/log") || true
+    docker exec "$box" pkill -TERM -f "visitors $3"
+    wait "$visitor"
+    if [ "$drained" != 20 ] || grep -qE 'at once|Failed with result' "$state/log"; then
+        fail "systemctl $command after an upgrade is not graceful: $drained of 20 clients were drained"
+    fi
+    within systemctl start tidegate
+}
+step "a stop or a restart straight after an upgrade is graceful, with or without an old process"
+for command in stop restart; do
+    ends_gracefully "$command" 1 1884
+    ends_gracefully "$command" 2 8883 --ca /etc/tidegate/server.crt
+done
+# The sandbox hides a process from the others of its user.
+within sh -ec 'sed -i "1i instance.sandbox = true" /etc/tidegate/tidegate.toml && systemctl restart tidegate'
+ends_gracefully stop 1 1884
+within sh -ec 'sed -i 1d /etc/tidegate/tidegate.toml && systemctl restart tidegate'
 
 step "an upgrade with an invalid configuration changes nothing"
 old=$(main_pid)
