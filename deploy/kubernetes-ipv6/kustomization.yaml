@@ -1,6 +1,4 @@
-# deploy/kubernetes for pods that have an IPv6 address as their only or first one:
-#
-#   kubectl apply -k deploy/kubernetes-ipv6
+# deploy/kubernetes for pods that have an IPv6 address as their only or first one. The head of its kustomization.yaml has the steps.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -4,9 +4,12 @@
 #   docker run --rm tidegate:latest keygen > gossip.keys; openssl rand -hex 32 > admin.token; openssl rand -hex 32 > read.token
 #   kubectl create secret generic tidegate --from-file=gossip.keys --from-file=admin.token --from-file=read.token
 #   kubectl create secret tls tidegate-tls --cert=server.crt --key=server.key      # or let cert-manager make it
-#   kubectl apply -k deploy/kubernetes
 #
-# In your own overlay, set `images` for your registry, and the selector of brokers.yaml for your EMQX.
+# In your own overlay, set `images` for your registry, the selector of brokers.yaml for your EMQX, and the type of the Service for
+# clients, which services.yaml explains. Then run `kubectl apply -k` with the overlay's directory.
+#
+#   patches:
+#     - patch: '{apiVersion: v1, kind: Service, metadata: {name: tidegate}, spec: {type: LoadBalancer}}'
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -5,8 +5,11 @@ metadata:
   name: tidegate
   labels: {app.kubernetes.io/name: tidegate}
 spec:
-  type: LoadBalancer
-  # Keeps the client's address. Nodes without an instance get no clients.
+  # Kubernetes refuses this Service until you name its type, here or by the patch in kustomization.yaml. Without the line, it would
+  # turn an existing Service into ClusterIP.
+  # ClusterIP: only clients in the cluster. NodePort or LoadBalancer: others, too, so let the brokers demand a login first.
+  type: CHOOSE-A-TYPE
+  # Keeps the client's address. Nodes without an instance get no clients. Remove it for ClusterIP.
   externalTrafficPolicy: Local
   selector: {app.kubernetes.io/name: tidegate}
   ports:

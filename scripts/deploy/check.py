@@ -7,6 +7,7 @@ validates the compose files with the Compose specification, and the configuratio
 """
 
 import json
+import os
 import pathlib
 import re
 import resource
@@ -291,7 +292,7 @@ def render(values):
 def check_helm(tidegate):
     for name, values in VALUES.items():
         where = f"helm, {name}"
-        report = helm_python.lint(str(CHART), values, strict=True, namespace="mqtt")
+        report = helm_python.lint(str(CHART), releases.with_service_type(values), strict=True, namespace="mqtt")
         # Severity 1 is a recommendation, such as an icon.
         for message in report["messages"]:
             if message["severity"] > 1:
@@ -313,6 +314,7 @@ def check_helm(tidegate):
         for fault in releases.released_values(released, RELEASED_VALUES):
             miss(f"helm, the values of the last release: {fault}")
     checks = (
+        releases.service_type,
         releases.secrets,
         releases.bad_configuration,
         releases.autoscaling,
@@ -332,10 +334,22 @@ def check_helm(tidegate):
     print(f"helm {helm_python.helm_sdk_version()}: {len(VALUES)} sets of values rendered, {len(REFUSED)} refused")
 
 
+def kustomize(kubectl, folder, overlay):
+    """Returns the objects of an overlay on the folder, which has these further lines."""
+    with tempfile.TemporaryDirectory() as own:
+        pathlib.Path(own, "kustomization.yaml").write_text(f"resources: [{os.path.relpath(ROOT / folder, own)}]\n{overlay}")
+        return list(yaml.safe_load_all(subprocess.check_output([kubectl, "kustomize", own], text=True)))
+
+
 def check_kustomize(tidegate, kubectl, folder, values):
     """`values` are those with which the chart renders the same objects."""
-    text = subprocess.run([kubectl, "kustomize", ROOT / folder], capture_output=True, text=True, check=True).stdout
-    documents = list(yaml.safe_load_all(text))
+    (service,) = (
+        found for found in kustomize(kubectl, folder, "") if (found["kind"], found["metadata"]["name"]) == ("Service", "tidegate")
+    )
+    if service["spec"].get("type", "ClusterIP") in ("ClusterIP", "NodePort", "LoadBalancer"):
+        miss(f"{folder} chooses the type of the Service")
+    advice = (ROOT / "deploy/kubernetes/kustomization.yaml").read_text()
+    documents = kustomize(kubectl, folder, re.search(r"patches:\n.*\n", advice)[0].replace("#", ""))
     validate(folder, documents)
     references(folder, documents)
     configuration(folder, next(d for d in documents if d["kind"] == "ConfigMap")["data"]["tidegate.toml"], tidegate, values.get("ipv6"))
@@ -354,11 +368,25 @@ def check_open_files(file: str) -> None:
         stand_in = pathlib.Path(folder, "emqx")
         stand_in.write_text("#!/bin/sh\nulimit -n\n")
         stand_in.chmod(0o755)
+        for secret in ("cookie", "password"):
+            pathlib.Path(folder, secret).touch()
         for name, node in nodes.items():
             command = [word.replace("$$", "$").replace(EMQX, str(stand_in)) for word in node.get("command", [EMQX])]
+            command = [word.replace("/run/emqx-secrets", folder) for word in command]
             limit = subprocess.check_output(["sh", "-c", 'ulimit -Sn 1024; exec "$@"', "sh", *command], text=True).strip()
             if limit != str(hard):
                 miss(f"{file}: {name} may open only {limit} of {hard} files")
+
+
+def check_exposure(file: str) -> None:
+    """No service has a port for other hosts, or a password that the file knows."""
+    for name, service in yaml.safe_load((ROOT / file).read_text())["services"].items():
+        for port in service.get("ports", []):
+            if not re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", port).startswith("127.0.0.1:"):
+                miss(f"{file}: other hosts reach {port} of {name}")
+        for key, value in service.get("environment", {}).items():
+            if re.search("PASSWORD|COOKIE", key) and not re.fullmatch(r"\$\{\w+:(\?.*|-)\}", value):
+                miss(f"{file}: {key} of {name} is the same for everybody")
 
 
 def check_compose(tidegate):
@@ -375,15 +403,10 @@ def check_compose(tidegate):
         except ValueError as error:
             miss(f"{file}: {error}")
         check_open_files(file)
+        check_exposure(file)
     for name, service in yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"].items():
         if "max-size" not in service.get("logging", {}).get("options", {}):
             miss(f"deploy/compose.yaml: the log of {name} grows without a limit")
-        for port in service.get("ports", []):
-            if not re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", port).startswith("127.0.0.1:"):
-                miss(f"deploy/compose.yaml: other hosts reach {port} of {name}")
-        for key, value in service.get("environment", {}).items():
-            if re.search("PASSWORD|COOKIE", key) and not re.fullmatch(r"\$\{\w+:\?.*\}", value):
-                miss(f"deploy/compose.yaml: {key} of {name} is the same for everybody")
     for file in (
         "deploy/compose/tidegate.toml",
         "deploy/compose/entry.toml",

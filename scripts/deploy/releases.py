@@ -31,7 +31,16 @@ Json = dict[str, Any]
 Objects = dict[str, Json]
 
 
+def with_service_type(values: Json) -> Json:
+    """Adds the value that the chart demands."""
+    return values | {"service": {"type": "LoadBalancer"} | values.get("service", {})}
+
+
 def render(values: Json, chart: pathlib.Path = CHART, is_upgrade: bool = False) -> Objects:
+    return render_as_given(with_service_type(values), chart, is_upgrade)
+
+
+def render_as_given(values: Json, chart: pathlib.Path = CHART, is_upgrade: bool = False) -> Objects:
     """Returns the objects by KIND/NAME."""
     with helm_python.Chart.load(str(chart)) as loaded:
         rendered = loaded.render(values, name="tidegate", namespace="mqtt", is_install=not is_upgrade, is_upgrade=is_upgrade)
@@ -110,6 +119,22 @@ def released_values(released: pathlib.Path, sets: dict[str, Json]) -> Iterator[s
             yield from (f"{name}, {way}: {path}" for path in lost(old, new))
             if configuration(new) != wanted:
                 yield f"{name}, {way}: the configuration has changed to {configuration(new)}"
+
+
+def service_type() -> Iterator[str]:
+    """No port is opened unasked, and no upgrade changes the Service by itself."""
+    for is_upgrade in (False, True):
+        try:
+            render_as_given({}, is_upgrade=is_upgrade)
+            yield f"the chart chooses a type, with is_upgrade={is_upgrade}"
+        except helm_python.HelmError as error:
+            if "service.type" not in str(error):
+                yield f"the refusal does not name service.type: {error}"
+    for wanted in ("ClusterIP", "NodePort", "LoadBalancer"):
+        services = of_kind(render({"service": {"type": wanted}}), "Service")
+        found = {name: service["spec"]["type"] for name, service in services.items() if "type" in service["spec"]}
+        if found != {"Service/tidegate": wanted}:
+            yield f"with {wanted}, the types are {found}"
 
 
 def secrets() -> Iterator[str]:
@@ -237,7 +262,7 @@ def holds() -> Iterator[str]:
         if (found := configuration(render(values)).get("goodbye", {}).get("hold")) != expected:
             yield f"with {values}, goodbye.hold is {found}"
         with helm_python.Chart.load(str(CHART)) as chart:
-            (notes,) = (text for name, text in chart.render(values).items() if name.endswith("NOTES.txt"))
+            (notes,) = (text for name, text in chart.render(with_service_type(values)).items() if name.endswith("NOTES.txt"))
         if ("settings.goodbye.hold" in notes) == (expected == "30s"):
             yield f"with {values}, the notes are wrong about wills"
 

@@ -98,7 +98,8 @@ config: ""
 extraConfig: ""
 
 service:
-  type: LoadBalancer
+  # Required. ClusterIP: only clients in the cluster. NodePort or LoadBalancer: others, too, so let the brokers demand a login first.
+  type: ""
   # Local keeps the client's address; nodes without an instance get no clients.
   externalTrafficPolicy: Local
   annotations: {}

@@ -32,7 +32,8 @@ HOLDS = {"goodbye": {"hold": "30s"}}
 
 
 def values(**more: object) -> Json:
-    return {"image": cluster.image("current"), "resources": RESOURCES, "brokers": {"name": BROKERS}, "ipv6": cluster.IS_IPV6, **more}
+    usual = {"image": cluster.image("current"), "resources": RESOURCES, "brokers": {"name": BROKERS}, "ipv6": cluster.IS_IPV6}
+    return usual | {"service": {"type": "LoadBalancer"}} | more
 
 
 async def signal_container(pod: Json, number: signal.Signals) -> None:

@@ -163,6 +163,7 @@ async def test_kustomize(fresh, tmp_path):
         ("kubernetes/brokers.yaml", "    apps.emqx.io/instance: emqx", f"    app.kubernetes.io/name: {brokers.NAME}"),
         (f"{base}/tidegate.toml", 'proxy_protocol = "v2"', ""),
         (f"{base}/tidegate.toml", 'probe = "http", fallback_path = "/api/v5/status"', 'probe = "mqtt"'),
+        ("kubernetes/services.yaml", "CHOOSE-A-TYPE", "LoadBalancer"),
         ("kubernetes/deployment.yaml", "cpu: 500m", "cpu: 100m"),
     ):
         (deploy / name).write_text((deploy / name).read_text().replace(old, new))

@@ -1,3 +1,6 @@
+{{- if not .Values.service.type }}
+{{- fail "set service.type: ClusterIP for clients in the cluster, or NodePort or LoadBalancer to open the MQTT ports to others. A release that was installed without this value has LoadBalancer" }}
+{{- end }}
 {{- $local := and (ne .Values.service.type "ClusterIP") .Values.service.externalTrafficPolicy -}}
 # The Service for clients.
 apiVersion: v1
