@@ -128,7 +128,7 @@ const COMMON: [(&str, &str); 12] = [
     ),
     ("cluster.seeds", "some instances of the [tier](tier.md): `[\"10.0.0.5:7946\"]`"),
     ("cluster.keys_file", "a file from `tidegate keygen`, the same on all instances"),
-    ("admin.bind", "`\"0.0.0.0:9090\"` to reach status page and metrics from other hosts"),
+    ("admin.bind", "the host's private address, to reach status page and metrics from other hosts"),
     ("admin.token_file", "the token file that this requires"),
 ];
 

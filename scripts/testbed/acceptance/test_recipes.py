@@ -182,7 +182,7 @@ async def test_behind_haproxy(bed, holds):
     await bed.mosquitto(*BROKERS)
     for host in hosts:
         host.edit(r'^(\[admin\].*|\[\[listeners\]\]\nname = "mqtt")\n(.+\n)+', "")
-        host.append(example(BEHIND, "accept_proxy"))
+        host.append(example(BEHIND, "accept_proxy").replace("127.0.0.1:9090", f"{host.address}:9090"))
     await start_tier(hosts)
     # The brokers have port 1883 at the other addresses of this namespace.
     config = bed.write("haproxy.cfg", example(BEHIND, "send-proxy-v2").replace("*:1883", f"{BALANCER}:1883"))
