@@ -27,7 +27,7 @@ command_acceptance() {
     fi
 
     need mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx openssl=openssl ip=iproute2 \
-        nft=nftables setpriv=util-linux wget=wget "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime"
+        nft=nftables setpriv=util-linux busybox=busybox "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime"
     if [[ " $* " != *" --quick "* ]]; then
         case $tests in . | test_websocket.py*) need chromium=chromium node=nodejs /usr/share/nodejs/mqtt=node-mqtt && need_paho_java ;; esac
         case $tests in . | test_floating_address.py*) need keepalived=keepalived curl=curl sysctl=procps && need_newer_keepalived ;; esac

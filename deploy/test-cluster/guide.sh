@@ -6,14 +6,16 @@
 
 # Enough for three EMQX nodes to start and to join.
 deadline=$(($(date +%s) + 180))
-token=$(cat /run/secrets/admin.token)
-# BusyBox's wget takes a header only as an argument, which every user of the host can see. So it never gets the token that writes.
 read_token=$(cat /run/secrets/read.token)
 
 fail() { echo "The test cluster is not ready: $1. See: $COMPOSE logs" >&2 && exit 1; }
 
-# get INSTANCE RESOURCE: prints an answer of the admin API, or the error. Docker passes the user's proxy variables to containers, hence -Y.
-get() { timeout 5 wget -q -Y off -O - --header "Authorization: Bearer $read_token" "http://$1:9090/api/v1/$2" 2>&1; }
+# get INSTANCE RESOURCE: prints an answer of the admin API, or the error. BusyBox's wget would need the token as an argument, which every
+# user of the host can see. printf is part of the shell.
+get() {
+    printf 'GET /api/v1/%s HTTP/1.0\r\nHost: %s:9090\r\nAuthorization: Bearer %s\r\n\r\n' "$2" "$1" "$read_token" |
+        timeout 5 busybox nc "$1" 9090 2>&1
+}
 
 # wait_for_three INSTANCE RESOURCE STATES NOUN: waits until a list of the admin API has three entries whose state matches the pattern.
 wait_for_three() {
@@ -41,8 +43,9 @@ The test cluster is up, on 127.0.0.1:
   lb-2      11882  18882  http://127.0.0.1:19092
   lb-3      11883  18883  http://127.0.0.1:19093
 
-The page asks for this token: $token
-It shows the brokers by address: broker-1 is $(addresses broker-1), broker-2 is $(addresses broker-2), broker-3 is $(addresses broker-3).
+The page shows the brokers by address: broker-1 is $(addresses broker-1), broker-2 is $(addresses broker-2), broker-3 is $(addresses broker-3).
+It asks for a token, which this command prints:
+  $COMPOSE exec --user root devices cat /run/secrets/admin.token
 
 Six devices connect to the tier's name, tidegate. In another terminal, watch their wills, send a message with TLS, or watch the tier:
   $COMPOSE exec devices mosquitto_sub -h lb-2 -t "wills/#" -t "demo/#" -v

@@ -5,7 +5,7 @@
 STEADY_PACKAGES=(
     ip=iproute2 dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime" nft=nftables
     sysctl=procps curl=curl jq=jq strace=strace valgrind=valgrind promtool=prometheus docker-compose=docker-compose objdump=binutils
-    wget=wget mmdebstrap=mmdebstrap "${BROWSER_PACKAGES[@]}"
+    busybox=busybox mmdebstrap=mmdebstrap "${BROWSER_PACKAGES[@]}"
 )
 
 # The binary that ships takes longest, and its tests mostly wait. So all other work runs beside both, in the time that they leave.

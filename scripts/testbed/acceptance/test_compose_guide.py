@@ -14,6 +14,7 @@ bind = "$host:1883"
 [pools.brokers]
 endpoints = ["{A}:1883", "{B}:1883", "{C}:1883"]
 """
+SECRET = "content-of-a-token-file"
 # Each adds to those before it, until all brokers are drained.
 OVERRIDES = (f"weight {B}:1883 5", f"max {C}:1883 1", f"empty {A}", f"drain {B} --force", f"drain {C} --force")
 
@@ -37,7 +38,7 @@ async def guide(bed: Bed, tier: list[Instance], patience_s: int = 30) -> subproc
     """Runs the script with the test's folder for its volumes, and with a hosts file for the engine's DNS."""
     bed.write("addresses.sh", "addresses() { :; }\n")
     for token in ("admin.token", "read.token"):
-        bed.write(token, "unused\n")
+        bed.write(token, f"{SECRET}\n")
     hosts = bed.write("hosts", "".join(f"{instance.host} {instance.name}\n" for instance in tier))
     script = (REPOSITORY / "deploy/test-cluster/guide.sh").read_text()
     for old, new in (("/config/", "./"), ("/run/secrets/", "./"), ("+ 180", f"+ {patience_s}")):
@@ -51,6 +52,7 @@ async def test_overrides_do_not_block_the_start_and_are_named(bed: Bed, tier: li
     async def notes() -> list[str]:
         result = await guide(bed, tier)
         assert result.returncode == 0, result.stderr
+        assert SECRET not in result.stdout + result.stderr
         return [line.split()[-1] for line in result.stdout.splitlines() if "overrides still apply" in line]
 
     await bed.mosquitto(C)

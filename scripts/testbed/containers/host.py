@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import re
 import shutil
 import subprocess
 import urllib.request
@@ -77,8 +76,11 @@ def official_images(*names: str) -> Iterator[None]:
         yield
 
 
-def token_in(guide: str) -> str:
-    return re.findall(r"this token: (\S+)", guide)[-1]
+def token_by(guide: str, checkout: Checkout) -> str:
+    """Runs the guide's command for the token, which must not be in the guide itself."""
+    token = checkout.run(command_in(guide, "admin.token")).split()[-1]
+    assert token not in guide
+    return token
 
 
 def command_in(guide: str, words: str) -> str:
@@ -180,7 +182,7 @@ def use_plain_compose(checkout: Checkout) -> None:
     project = checkout.path.name
     try:
         guide = _up(checkout)
-        token = token_in(guide)
+        token = token_by(guide, checkout)
         assert "<title>" in http(19091, "/")
         before = _wait_for_devices(token, "lb-1", "lb-2", "lb-3")
         checkout.run(command_in(guide, "compose cp"))
@@ -196,7 +198,7 @@ def use_plain_compose(checkout: Checkout) -> None:
             wait("the wills of its devices arrive", PATIENCE_S, lambda: received.count("offline") == lost)
 
             checkout.run("docker compose stop")
-            assert token_in(_up(checkout)) == token
+            assert token_by(_up(checkout), checkout) == token
             _wait_for_devices(token, "lb-1", "lb-2", "lb-3")
             assert_all_reach_all(clients)
         checkout.run(command_in(guide, "compose down"))

@@ -22,7 +22,7 @@ from .host import (
     official_images,
     remains_of,
     some_reconnect,
-    token_in,
+    token_by,
     use_plain_compose,
 )
 
@@ -109,7 +109,7 @@ class TestCluster:
         assert_reload_sees_an_edit(self.checkout, "deploy/test-cluster/tidegate.toml", reload, 19093, self.token)
 
     def test_a_second_up_keeps_the_secrets(self, devices):
-        assert token_in(self.checkout.run(UP)) == self.token
+        assert token_by(self.checkout.run(UP), self.checkout) == self.token
         assert_all_reach_all(devices)
 
     def test_clients_return_after_a_death_and_a_restart_of_their_instance(self, devices):
@@ -199,13 +199,15 @@ def test_the_cluster_takes_the_image_of_emqx(checkout):
         up = background.submit(checkout.run, f"{UP} --emqx")
         wait("the network exists", PATIENCE_S, lambda: docker("network", "ls", "--quiet", "--filter=name=tidegate-cluster_default"))
         with shared_broker("tidegate-cluster"):
-            token = token_in(up.result())
+            token = token_by(up.result(), checkout)
             with connected(PORTS) as devices:
                 assert checkout.run(f"{SCRIPT} exec -T lb-1 /tidegate pools").startswith("pool emqx")
                 with some_reconnect(devices):
                     checkout.run(f"{SCRIPT} stop broker-1 broker-2 && {SCRIPT} start broker-2 && {SCRIPT} start broker-1")
             assert_brokers_up(3, token)
             assert_nodes_have_one_database(checkout, SCRIPT, ["broker-1", "broker-2", "broker-3"])
+            secrets = checkout.run(f"{SCRIPT} exec -T broker-1 cat /run/emqx-secrets/cookie /run/emqx-secrets/password").split()
+            assert [len(secret) for secret in set(secrets)] == [32, 32]
             assert "fixed name" in checkout.run(f"{SCRIPT} brokers 4", status=1)
 
 

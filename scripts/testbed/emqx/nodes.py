@@ -6,6 +6,7 @@ import ipaddress
 import json
 import os
 import re
+import secrets
 import urllib.request
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Any
@@ -29,12 +30,12 @@ CERTIFICATE_PORT = 1886
 RELAYED_TO = "shared-broker"
 USER, PASSWORD = "device", "the-right-password"
 USERS = "authentication/password_based:built_in_database/users"
-ADMIN_PASSWORD = "only-for-this-test-1"
+ADMIN_PASSWORD = f"p1-{secrets.token_hex(16)}"
 
 # What the nodes of the Compose files get in addition to their own settings.
 OBSERVED = {"EMQX_TELEMETRY__ENABLE": "false", "EMQX_LISTENERS__TCP__APPLICATION__BIND": f"0.0.0.0:{APPLICATION_PORT}"}
 SETTINGS = OBSERVED | {
-    "EMQX_NODE__COOKIE": "only-for-this-test",
+    "EMQX_NODE__COOKIE": f"c{secrets.token_hex(16)}",
     "EMQX_DASHBOARD__DEFAULT_PASSWORD": ADMIN_PASSWORD,
     "EMQX_AUTHENTICATION": "[{mechanism = password_based, backend = built_in_database}]",
     "EMQX_LISTENERS__TCP__APPLICATION__ENABLE_AUTHN": "false",

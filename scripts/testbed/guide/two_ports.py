@@ -91,7 +91,7 @@ class TwoPortLab:
 
     async def ask_all(self, resource: str) -> list[Json]:
         """Returns each instance's answer for a resource of the API."""
-        curl = 'curl -fsS --noproxy "*" -w "\\n" -H "Authorization: Bearer $(cat tier/admin.token)"'
+        curl = 'sed "s/^/Authorization: Bearer /" tier/admin.token | curl -fsS --noproxy "*" -w "\\n" -H @-'
         return [json.loads(await self.shell.output_of(f"{curl} http://{host}:9090/api/v1/{resource}")) for host in INSTANCES.values()]
 
     async def clients(self) -> Counter[str]:
