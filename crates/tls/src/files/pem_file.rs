@@ -94,8 +94,11 @@ impl PemFile {
         file: &mut FileReport<'_>,
     ) -> Option<Self> {
         // The text around sections may have any encoding.
-        let sections =
-            pem_sections::read(&encoding::text_lenient(content).unwrap_or_default(), file)?;
+        let sections = match encoding::text_of_c_strings(content) {
+            Ok(text) => pem_sections::read(&text, file)?,
+            Err(error) if error.is_mixed => return file.mistake(Some(error.line), error),
+            Err(_) => Vec::new(),
+        };
         if sections.is_empty() {
             let message = format_args!(
                 "no PEM section in it, or it is not text; it needs {}, and openssl converts DER and PKCS#12 to PEM",

@@ -4,6 +4,7 @@
 //! devices. So the library gets the text from each BEGIN to the next, and has to return a section.
 
 use super::report::FileReport;
+use std::borrow::Cow;
 use tidegate_runtime::encoding;
 
 const BEGIN: &str = "-----BEGIN";
@@ -11,7 +12,7 @@ const BEGIN: &str = "-----BEGIN";
 /// How a certificate or a list begins whose dashes are damaged, as by a word processor.
 const BARE_BEGINS: [&str; 2] = ["BEGIN CERTIFICATE", "BEGIN X509 CRL"];
 
-const BLANKS: [char; 3] = [' ', '\t', '\u{feff}'];
+const BLANKS: [char; 4] = [' ', '\t', '\0', '\u{feff}'];
 const COMMENT_MARKS: [char; 2] = ['#', ';'];
 
 const END: &str = "-----END ";
@@ -31,7 +32,7 @@ pub(crate) struct PemSection {
 /// All sections that are not commented out. `None`: one is damaged, which has been reported.
 pub(super) fn read(text: &str, file: &mut FileReport<'_>) -> Option<Vec<PemSection>> {
     // The library's errors can quote a line of a key.
-    const DAMAGED: &str = "a PEM section is damaged or cut off; it needs a BEGIN line, base64 without empty lines, an END line and a line break";
+    const DAMAGED: &str = "a PEM section is damaged or cut off; it needs a BEGIN line, base64, an END line and a line break";
     let mut sections = Vec::new();
     let mut line = 1;
     for part in parts(text) {
@@ -49,8 +50,8 @@ pub(super) fn read(text: &str, file: &mut FileReport<'_>) -> Option<Vec<PemSecti
         if is_begin(first) && is_comment(first) {
             file.warning(Some(line), "ignoring a section that is commented out");
         } else if is_begin(first) {
-            let Some(section) = pem::parse(part).ok().filter(|one| !one.contents().is_empty())
-            else {
+            let section = pem::parse(&*without_empty_lines(part)).ok();
+            let Some(section) = section.filter(|one| !one.contents().is_empty()) else {
                 return file.mistake(Some(line), DAMAGED);
             };
             let label = section.tag().to_owned();
@@ -60,6 +61,24 @@ pub(super) fn read(text: &str, file: &mut FileReport<'_>) -> Option<Vec<PemSecti
         line += part.matches(['\n', '\r']).count() - part.matches("\r\n").count();
     }
     Some(sections)
+}
+
+/// The section at the beginning of `part`, without the empty lines that pasting from a mail leaves.
+/// The library takes all above an empty line for headers, so one stays behind the real headers.
+fn without_empty_lines(part: &str) -> Cow<'_, str> {
+    let inside = &part[..part.find(END).unwrap_or(part.len())];
+    // A copy of a long revocation list would count for the memory that its loading takes.
+    if !encoding::lines(inside).any(str::is_empty) {
+        return part.into();
+    }
+    let mut text = String::with_capacity(part.len());
+    let mut was_header = false;
+    for line in encoding::lines(part).map(str::trim).filter(|line| !line.is_empty()) {
+        let is_header = line.contains(':');
+        text.extend([if was_header && !is_header { "\n" } else { "" }, line, "\n"]);
+        was_header = is_header;
+    }
+    text.into()
 }
 
 /// Cuts a text in front of each line with a BEGIN.
@@ -113,10 +132,32 @@ mod tests {
             both.replace('\n', "\r"),
             both.replace('\n', " \t\n  "),
             format!("{A}\u{feff}{B}"),
+            format!("{A}\0{B}\0"),
             format!("{both}\n# -- BEGIN of nothing --\nsubject=CN = x--y\n"),
             format!("{both}# -----END of file-----\nPaste from BEGIN CERTIFICATE on\n"),
         ] {
             assert_eq!(found(&text), (Some(vec![(1, 1), (4, 4)]), TlsReport::default()), "{text}");
+        }
+    }
+
+    #[test]
+    fn empty_lines_in_a_section_change_neither_its_content_nor_its_headers() {
+        let encrypted =
+            B.replacen('\n', "\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1);
+        for (section, is_encrypted) in [(B, false), (&encrypted, true)] {
+            for text in [
+                section.replace('\n', "\n\n"),
+                section.replace('\n', "\r\n\r\n \r\n"),
+                section.replace('\n', "\r\r\n"),
+                section.replace("BAUG\n", "BAUG\n\n"),
+                section.replace("-----END", "\n-----END"),
+            ] {
+                let report = &mut TlsReport::default();
+                let mut file = FileReport { key: "cert".into(), path: "a".as_ref(), report };
+                let sections = read(&text, &mut file).expect(&text);
+                assert_eq!(sections[0].der, [4, 5, 6, 7, 8, 9], "{text}");
+                assert_eq!(sections[0].is_encrypted, is_encrypted, "{text}");
+            }
         }
     }
 
@@ -128,7 +169,6 @@ mod tests {
             A.replace("END X509 CRL", "END CERTIFICATE"),
             A.replace("AQID\n", ""),
             A.replace("AQID", "AQ!D"),
-            A.replace("AQID", "AQID\n\nAQID"),
             A.replace("-----", "----"),
             A.replace("-----", "\u{2014}"),
             A.replace('\n', "\\n") + "\n",
