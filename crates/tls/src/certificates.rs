@@ -4,17 +4,18 @@
 //! or the first one of the listener. No client is refused for its name, because many devices send
 //! whatever address they were configured with. Of several certificates, a client gets one
 //! that it can verify and that is valid now, ECDSA before RSA, which makes a handshake four times
-//! as expensive, then the last to expire.
+//! as expensive, then the last to expire. Only if there is none, a key signs with another hash than
+//! that of its curve (`other_hash`).
 
 use super::files::pair::CertificatePair;
 use super::files::report::{FileReport, TlsFinding, TlsReport};
 use super::files::{TlsFiles, cert_dir};
 use super::settings::{PairSettings, ServerSettings};
-use rustls::SignatureAlgorithm;
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider as _};
+use rustls::{CipherSuite, SignatureAlgorithm, SupportedCipherSuite};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -26,6 +27,9 @@ pub(super) struct Certificates {
     /// In the order of the configuration; never empty.
     pub(super) pairs: Vec<Arc<CertificatePair>>,
     names: ServerNames<Vec<Arc<CertificatePair>>>,
+    /// The listener's cipher suites of TLS 1.3. rustls does not show a resolver the version, but a
+    /// client that offers none of these cannot get TLS 1.3.
+    tls13_suites: Vec<CipherSuite>,
 }
 
 impl Certificates {
@@ -72,7 +76,9 @@ impl Certificates {
         let pairs = written.into_iter().chain(pairs_found).collect::<Option<Vec<_>>>()?;
         let pairs = without_conflicts(pairs, settings, former.as_ref(), report)?;
         let names = by_name(&pairs);
-        (!pairs.is_empty()).then_some(Self { pairs, names })
+        let tls13_suites = provider.cipher_suites.iter().filter_map(SupportedCipherSuite::tls13);
+        let tls13_suites = tls13_suites.map(|suite| suite.common.suite).collect();
+        (!pairs.is_empty()).then_some(Self { pairs, names, tls13_suites })
     }
 
     /// The pairs of `cert_dir`.
@@ -201,22 +207,30 @@ fn by_name(pairs: &[Arc<CertificatePair>]) -> ServerNames<Vec<Arc<CertificatePai
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let pairs = self.for_name(hello.server_name());
-        if let [only] = pairs {
+        if let [only] = pairs
+            && only.with_other_hash.is_none()
+        {
             return Some(Arc::clone(&only.certified));
         }
         let now = DefaultTimeProvider.current_time();
         let now = now.map_or(0, |time| time.as_secs()).cast_signed();
-        let best = pairs.iter().max_by_key(|pair| {
+        let is_tls12 = !self.tls13_suites.iter().any(|one| hello.cipher_suites().contains(one));
+        let candidates = pairs.iter().map(|pair| {
             let key = &pair.certified.key;
+            let has_own_hash = key.choose_scheme(hello.signature_schemes()).is_some();
+            let other = pair.with_other_hash.as_ref().filter(|_| is_tls12 && !has_own_hash);
+            let other = other.and_then(|other| other.for_client(&hello));
             let (begin, end) = pair.leaf().validity.unwrap_or_default();
-            (
-                key.choose_scheme(hello.signature_schemes()).is_some(),
+            let rank = (
+                has_own_hash,
+                other.is_some(),
                 (begin..=end).contains(&now),
                 key.algorithm() != SignatureAlgorithm::RSA,
                 end,
-            )
+            );
+            (rank, other.unwrap_or(&pair.certified))
         });
-        best.map(|pair| Arc::clone(&pair.certified))
+        candidates.max_by_key(|(rank, _)| *rank).map(|(_, best)| Arc::clone(best))
     }
 }
 

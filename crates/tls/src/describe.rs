@@ -7,7 +7,7 @@ use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::state::TlsError;
 
 const UNSUPPORTED_SIGNATURE: &str = "a certificate of the client is signed in an unsupported way, such as with SHA-1 or SHA-224, with a key other than RSA, P-256, \
-     P-384, P-521 or Ed25519, or with RSA-PSS and a salt that is not as long as the hash; sign it again, or let the brokers verify it with tls = \"passthrough\"";
+     P-384, P-521, Ed25519 or ML-DSA, or with RSA-PSS and a salt that is not as long as the hash; sign it again, or let the brokers verify it with tls = \"passthrough\"";
 
 /// The remedy for a client whose version, cipher suites, groups or signatures are not supported.
 pub const LEGACY_ADVICE: &str = "tls.legacy_pool passes such clients through to the brokers";
@@ -147,7 +147,7 @@ const fn describe_alert(alert: AlertDescription) -> Option<&'static str> {
 
 fn no_common_signature() -> String {
     format!(
-        "the client accepts no signature that the certificate's key makes: a P-384 key needs SHA-384, and SHA-1 is never used; \
+        "the client accepts no signature that the certificate's key makes: it lacks the key's curve, or with TLS 1.3 that curve's hash, or it only has SHA-1; \
          add a certificate with another key, or else {LEGACY_ADVICE}"
     )
 }

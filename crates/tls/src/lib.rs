@@ -29,6 +29,7 @@ mod fuzzing;
 #[cfg(test)]
 mod handshake_pair;
 mod identity;
+mod other_hash;
 mod p521;
 mod policy;
 mod profile;

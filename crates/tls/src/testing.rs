@@ -46,6 +46,10 @@ impl MemoryFolder {
         self.0.insert(name.into(), content.into());
     }
 
+    pub(super) fn write_bytes(&mut self, name: &str, content: &[u8]) {
+        self.0.insert(name.into(), content.into());
+    }
+
     pub(super) fn text(&self, name: &str) -> &str {
         std::str::from_utf8(&self.0[Path::new(name)]).unwrap()
     }
@@ -140,6 +144,11 @@ impl Ca {
         self.list_with(2026, serials, &CrlOptions::default())
     }
 
+    /// The partition of the list for one distribution point.
+    pub(super) fn partition(&self, uri: &'static str, serials: &[u64]) -> String {
+        self.list_with(2026, serials, &CrlOptions { uri: Some(uri), ..CrlOptions::default() })
+    }
+
     /// Written on the first day of the year.
     pub(super) fn list_with(&self, year: i32, serials: &[u64], options: &CrlOptions) -> String {
         let this_update = rcgen::date_time_ymd(year, 1, 1);
@@ -168,10 +177,15 @@ impl Ca {
 
     /// A client certificate that names a distribution point.
     pub(super) fn client(&self, serial: u64) -> CertificateDer<'static> {
+        self.client_at(serial, Some("http://old.example/a.crl"))
+    }
+
+    /// A client certificate with this distribution point, or without one.
+    pub(super) fn client_at(&self, serial: u64, uri: Option<&str>) -> CertificateDer<'static> {
         let mut params = params("device");
         params.serial_number = Some(serial.into());
-        params.crl_distribution_points =
-            vec![CrlDistributionPoint { uris: vec!["http://old.example/a.crl".into()] }];
+        let point = uri.map(|uri| CrlDistributionPoint { uris: vec![uri.into()] });
+        params.crl_distribution_points = Vec::from_iter(point);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         certificate.der().clone()
@@ -228,8 +242,13 @@ static SERVER_CA: LazyLock<Ca> = LazyLock::new(|| Ca::new("servers"));
 
 /// A server's certificate and key, for the names that the clients of these tests request.
 pub(super) fn pair() -> CertifiedKey<KeyPair> {
+    pair_with(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
+/// A [`pair`] with this kind of key.
+pub(super) fn pair_with(algorithm: &'static rcgen::SignatureAlgorithm) -> CertifiedKey<KeyPair> {
     let names = ["localhost", "host-8883.example"].map(String::from);
-    let signing_key = KeyPair::generate().unwrap();
+    let signing_key = KeyPair::generate_for(algorithm).unwrap();
     let cert = CertificateParams::new(names).unwrap().signed_by(&signing_key, &SERVER_CA.issuer);
     CertifiedKey { cert: cert.unwrap(), signing_key }
 }

@@ -23,6 +23,8 @@ ECDSA_SUITES = {0xC02B, 0xC02C, 0xCCA9}
 SUITES_1_2 = {Key.RSA: {0xC02F, 0xC030, 0xCCA8}, Key.P256: ECDSA_SUITES, Key.P384: ECDSA_SUITES}
 SCHEMES_1_3 = {Key.RSA: {0x0804, 0x0805, 0x0806}, Key.P256: {0x0403}, Key.P384: {0x0503}}
 SCHEMES_1_2 = SCHEMES_1_3 | {Key.RSA: SCHEMES_1_3[Key.RSA] | {0x0401, 0x0501, 0x0601}}
+# In TLS 1.2, a P-384 key also signs with SHA-256 and SHA-512, for a device that lists its curve.
+P384_GROUP, P384_OTHER_SCHEMES = 24, {0x0403, 0x0603}
 
 
 class Lack(enum.StrEnum):
@@ -56,7 +58,10 @@ class Offer:
             return Lack.SUITE
         if not self.groups & MODERN_GROUPS:
             return Lack.GROUP
-        if not self.schemes & (SCHEMES_1_3 if has_1_3 else SCHEMES_1_2)[key]:
+        schemes = (SCHEMES_1_3 if has_1_3 else SCHEMES_1_2)[key]
+        if key == Key.P384 and not has_1_3 and P384_GROUP in self.groups:
+            schemes = schemes | P384_OTHER_SCHEMES
+        if not self.schemes & schemes:
             return Lack.SCHEME
         return None
 

@@ -13,7 +13,12 @@ const RSA: &str = "1.2.840.113549.1.1.1";
 const EC: &str = "1.2.840.10045.2.1";
 const CURVES: [(&str, &str); 3] =
     [("1.2.840.10045.3.1.7", "P-256"), ("1.3.132.0.34", "P-384"), ("1.3.132.0.35", "P-521")];
-const USABLE: [(&str, &str); 1] = [("1.3.101.112", "Ed25519")];
+const USABLE: [(&str, &str); 4] = [
+    ("1.3.101.112", "Ed25519"),
+    ("2.16.840.1.101.3.4.3.17", "ML-DSA-44"),
+    ("2.16.840.1.101.3.4.3.18", "ML-DSA-65"),
+    ("2.16.840.1.101.3.4.3.19", "ML-DSA-87"),
+];
 const OTHERS: [(&str, &str); 12] = [
     ("1.2.840.113549.1.1.10", "RSA-PSS"),
     ("1.2.840.10040.4.1", "DSA"),
@@ -167,6 +172,25 @@ mod tests {
                 KeyKind::of_public(&rcgen::PublicKeyData::subject_public_key_info(&key)).unwrap();
             assert_eq!((private.to_string().as_str(), &private), (expected, &public));
             assert!(private.is_usable());
+        }
+    }
+
+    #[test]
+    fn a_key_of_ml_dsa_is_named_and_the_provider_signs_with_it() {
+        use aws_lc_rs::signature::{
+            ML_DSA_44_SIGNING, ML_DSA_65_SIGNING, ML_DSA_87_SIGNING, PqdsaKeyPair,
+        };
+        for (algorithm, expected) in [
+            (&ML_DSA_44_SIGNING, "ML-DSA-44"),
+            (&ML_DSA_65_SIGNING, "ML-DSA-65"),
+            (&ML_DSA_87_SIGNING, "ML-DSA-87"),
+        ] {
+            let key = PqdsaKeyPair::generate(algorithm).unwrap().to_pkcs8v1().unwrap();
+            let private = KeyKind::of_private(key.as_ref()).unwrap();
+            let provider = rustls::crypto::aws_lc_rs::default_provider().key_provider;
+            let signing = provider.load_private_key(key.as_ref().to_vec().try_into().unwrap());
+            let public = KeyKind::of_public(&signing.unwrap().public_key().unwrap()).unwrap();
+            assert_eq!((private.to_string().as_str(), &private), (expected, &public));
         }
     }
 

@@ -7,9 +7,10 @@ use super::pem_file::{ExpectedContent, PemFile, SectionContent};
 use super::pem_sections::PemSection;
 use super::report::{FileReport, TlsReport};
 use super::validity;
+use crate::other_hash::OtherHashKey;
 use crate::settings::PairSettings;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
+use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::{CertifiedKey, SigningKey};
 use std::sync::Arc;
 
@@ -25,6 +26,8 @@ const A_KEY: ExpectedContent =
 #[derive(Debug)]
 pub(crate) struct CertificatePair {
     pub(crate) certified: Arc<CertifiedKey>,
+    /// For a key on P-384 or P-521.
+    pub(crate) with_other_hash: Option<OtherHashKey>,
     /// Leaf first; never empty.
     pub(crate) chain: Vec<CertificateFacts>,
     pub(crate) settings: PairSettings,
@@ -33,6 +36,7 @@ pub(crate) struct CertificatePair {
 /// A private key that the provider supports, and its line.
 struct LoadedKey {
     signing: Arc<dyn SigningKey>,
+    der: Vec<u8>,
     line: usize,
 }
 
@@ -60,8 +64,9 @@ impl CertificatePair {
         let key = key.and_then(|pem| private_key(&pem, provider, &mut of_key(settings, report)));
         let (chain, key) = (chain?, key?);
         check_pair(settings, &chain, &key, report)?;
-        let ders = chain.iter().map(|facts| facts.der.clone()).collect();
+        let ders: Vec<_> = chain.iter().map(|facts| facts.der.clone()).collect();
         Some(Self {
+            with_other_hash: OtherHashKey::new(&ders, &key.der),
             certified: Arc::new(CertifiedKey::new(ders, key.signing)),
             chain,
             settings: settings.clone(),
@@ -168,7 +173,7 @@ fn private_key(
     }
 }
 
-const USABLE_KEYS: &str = "write RSA of 2048 to 8192 bits, EC on P-256, P-384 or P-521, or Ed25519, as PKCS#8, PKCS#1 or SEC1";
+const USABLE_KEYS: &str = "write RSA of 2048 to 8192 bits, EC on P-256, P-384 or P-521, Ed25519 or ML-DSA, as PKCS#8, PKCS#1 or SEC1";
 
 fn load(
     section: &PemSection,
@@ -177,24 +182,20 @@ fn load(
 ) -> Option<LoadedKey> {
     let der = section.der.clone();
     let kind = KeyKind::of_private(&der);
-    let key = match section.label.as_str() {
-        "RSA PRIVATE KEY" => PrivateKeyDer::from(PrivatePkcs1KeyDer::from(der)),
-        "EC PRIVATE KEY" => PrivateKeyDer::from(PrivateSec1KeyDer::from(der)),
-        _ => PrivateKeyDer::from(PrivatePkcs8KeyDer::from(der)),
-    };
     let line = section.line;
-    if let Ok(signing) = provider.key_provider.load_private_key(key) {
+    // The content decides the form of the key. Some tools write PKCS#8 under the label of another.
+    if let Ok(key) = PrivateKeyDer::try_from(der.clone())
+        && let Ok(signing) = provider.key_provider.load_private_key(key)
+    {
         if let Some(kind) = &kind {
             file.note(format_args!("a private key, {kind}"));
         }
-        return Some(LoadedKey { signing, line });
+        return Some(LoadedKey { signing, der, line });
     }
     let label = &section.label;
     let message = match kind {
         Some(kind) if !kind.is_usable() => format!("{}; {USABLE_KEYS}", kind.unusable_reason()),
-        Some(kind) => format!(
-            "the key ({kind}) is damaged, or no {label}; openssl pkey -in FILE writes it anew"
-        ),
+        Some(kind) => format!("the key ({kind}) is damaged; openssl pkey -in FILE writes it anew"),
         None => format!("the section {label} holds no private key; {USABLE_KEYS}"),
     };
     file.mistake(Some(line), message)
