@@ -19,6 +19,7 @@ const KEY_USAGE: &[u8] = &[0x06, 3, 0x55, 0x1d, 15];
 const ALT_NAMES: &[u8] = &[0x06, 3, 0x55, 0x1d, 17];
 pub(super) const BASIC_CONSTRAINTS: &[u8] = &[0x06, 3, 0x55, 0x1d, 19];
 pub(super) const NAME_CONSTRAINTS: &[u8] = &[0x06, 3, 0x55, 0x1d, 30];
+const CRL_POINTS: &[u8] = &[0x06, 3, 0x55, 0x1d, 31];
 pub(super) const CERTIFICATE_POLICIES: &[u8] = &[0x06, 3, 0x55, 0x1d, 32];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x06, 3, 0x55, 0x1d, 37];
 /// 2.16.840.1.113730.1.1
@@ -30,10 +31,9 @@ const SERVER_AUTH: &[u8] = &[0x06, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENT_AUTH: &[u8] = &[0x06, 8, 0x2b, 6, 1, 5, 5, 7, 3, 2];
 
 /// Extensions that OpenSSL lets be critical, and ignores unless it is asked for a policy or for
-/// revocation: `cRLDistributionPoints`, `certificatePolicies`, `policyMappings`,
-/// `policyConstraints`, `inhibitAnyPolicy` and OCSP's `nocheck`.
-const WITHOUT_EFFECT: [&[u8]; 6] = [
-    &[0x06, 3, 0x55, 0x1d, 31],
+/// OCSP: `certificatePolicies`, `policyMappings`, `policyConstraints`, `inhibitAnyPolicy` and
+/// `nocheck`.
+const WITHOUT_EFFECT: [&[u8]; 5] = [
     CERTIFICATE_POLICIES,
     &[0x06, 3, 0x55, 0x1d, 33],
     &[0x06, 3, 0x55, 0x1d, 36],
@@ -80,7 +80,7 @@ impl fmt::Display for TlsSide {
 pub(super) struct Profile<'a> {
     /// Names are as written, without their outer header.
     pub(super) subject: &'a [u8],
-    issuer: &'a [u8],
+    pub(super) issuer: &'a [u8],
     is_version_1: bool,
     /// `cA` of the basic constraints.
     is_ca: Option<bool>,
@@ -94,6 +94,8 @@ pub(super) struct Profile<'a> {
     pub(super) alt_names: Vec<&'a [u8]>,
     /// Without the outer header.
     pub(super) name_constraints: Option<&'a [u8]>,
+    /// The value of `cRLDistributionPoints`.
+    pub(super) crl_points: Option<&'a [u8]>,
     pub(super) has_unknown_critical: bool,
 }
 
@@ -165,6 +167,7 @@ impl<'a> Profile<'a> {
                 Some(())
             }
             NAME_CONSTRAINTS => set_once(&mut self.name_constraints, der::tagged(SEQUENCE, value)?),
+            CRL_POINTS => set_once(&mut self.crl_points, value),
             _ => {
                 self.has_unknown_critical |= is_critical && !WITHOUT_EFFECT.contains(&id);
                 Some(())
@@ -244,7 +247,12 @@ fn set_once<T>(field: &mut Option<T>, value: T) -> Option<()> {
 
 /// The first eight bits of a BIT STRING.
 fn first_bits(value: &[u8]) -> Option<u8> {
-    match der::tagged(BIT_STRING, value)? {
+    first_bits_of(der::tagged(BIT_STRING, value)?)
+}
+
+/// Like [`first_bits`], for the contents without their header.
+pub(super) fn first_bits_of(contents: &[u8]) -> Option<u8> {
+    match contents {
         [_unused] => Some(0),
         [unused, only] => Some(only & 0xff_u8.checked_shl((*unused).into())?),
         bytes => bytes.get(1).copied(),

@@ -76,6 +76,15 @@ pub struct IdentityRenewal {
     pub warnings: Vec<TlsFinding>,
 }
 
+impl IdentityRenewal {
+    /// Whether the client CAs and revocation lists are all usable, whatever the other files are.
+    pub fn has_client_files(&self) -> bool {
+        let mut keys = self.mistakes.iter().map(|mistake| &mistake.key);
+        self.prepared.is_some()
+            && !keys.any(|key| key.ends_with("client_ca") || key.starts_with("crl"))
+    }
+}
+
 impl Store {
     /// Reads the files for the listener `name`.
     pub fn load(
@@ -232,10 +241,10 @@ impl Store {
         findings.collect()
     }
 
-    /// The CAs whose clients are refused because they have no revocation list.
+    /// The CAs whose clients are refused because a revocation list is missing.
     pub fn cas_without_list(&self) -> Vec<CasWithoutList> {
         let trusts = &self.current.load().clients.trusts;
-        trusts.iter().flat_map(|(_, trust)| trust.cas_without_list.clone()).collect()
+        trusts.iter().flat_map(|(_, trust)| trust.missing_lists()).collect()
     }
 
     /// A digest that is equal wherever the same client certificates are accepted. `None`: no

@@ -176,3 +176,48 @@ fn a_foreign_key_and_a_missing_file_are_named() {
     let error = Store::load("x", &settings(), &half.files()).unwrap_err().to_string();
     assert!(error.starts_with("server.key: cannot read"), "{error}");
 }
+
+#[test]
+fn a_key_is_read_under_the_label_of_any_form_and_a_file_may_end_with_a_zero_byte() {
+    let pair = pair();
+    let mut folder = MemoryFolder::default();
+    folder.write("server.crt", &(pair.cert.pem() + "\0"));
+    for label in ["RSA PRIVATE KEY", "EC PRIVATE KEY"] {
+        folder.write("server.key", &pair.signing_key.serialize_pem().replace("PRIVATE KEY", label));
+        Store::load("mqtts", &settings(), &folder.files()).expect(label);
+    }
+}
+
+#[test]
+fn a_file_of_utf16_is_refused_if_a_section_was_appended_in_another_encoding() {
+    let authority = Ca::new("devices");
+    let newer = authority.list_with(2027, &[8], &CrlOptions::default());
+    for (name, appended) in [
+        ("server.crt", authority.pem().into_bytes()),
+        ("ca.crt", Ca::new("others").pem().into_bytes()),
+        ("devices.crl", crate::testing::der_of(&newer)),
+        ("devices.crl", newer.clone().into_bytes()),
+    ] {
+        let (mut folder, settings, store) = with_list(&authority);
+        let text = format!("\u{feff}{}", folder.text(name));
+        let wide: Vec<_> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        folder.write_bytes(name, &wide);
+        store.prepare(&settings, &folder.files()).expect(name);
+        for padding in ["", "\n"] {
+            folder.write_bytes(name, &[&wide, &appended, padding.as_bytes()].concat());
+            let error = store.prepare(&settings, &folder.files()).unwrap_err().to_string();
+            assert!(error.starts_with(name) && error.contains("another encoding"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_renewal_says_whether_its_mistakes_concern_the_clients() {
+    for (name, concerns_clients) in [("server.key", false), ("ca.crt", true), ("devices.crl", true)]
+    {
+        let (mut folder, settings, store) = with_list(&Ca::new("devices"));
+        folder.write(name, "damaged");
+        let renewal = store.renew(&settings, &folder.files(), in_2027());
+        assert_eq!(renewal.has_client_files(), !concerns_clients, "{name}");
+    }
+}

@@ -266,7 +266,7 @@ fn certificate_problems(whose: &str, store: &tidegate_tls::Store, now: i64) -> V
         let problem = Problem::new(cause, Severity::error_if(is_invalid), text, advice);
         found.push(problem.about([subject]));
     }
-    for tidegate_tls::CasWithoutList { names, advice } in store.cas_without_list() {
+    for tidegate_tls::CasWithoutList { names, advice, .. } in store.cas_without_list() {
         let text = format!("{whose} has no revocation list of {names}");
         let advice = format!("all clients from there are refused; {advice}");
         let problem = Problem::new(ProblemCause::CrlMissing, Severity::Error, text, &advice);

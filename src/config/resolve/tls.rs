@@ -149,7 +149,7 @@ fn own_pair(table: &ConfigTable<'_>) -> Option<PairSettings> {
         "PEM file with the server's certificate, followed by its intermediates. `tidegate check` names the sections that are left out. \
          Required unless certificates or cert_dir is set.",
         "PEM file with the private key of cert, without a passphrase: PKCS#8, PKCS#1 or SEC1; RSA with 2048 to 8192 bits, EC on P-256, \
-         P-384 or P-521, or Ed25519. It can be the same file as cert. Required with cert.",
+         P-384 or P-521, Ed25519, or ML-DSA. It can be the same file as cert. Required with cert.",
     ];
     let is_needed = !table.has("certificates") && !table.has("cert_dir");
     pair(table, is_needed, KeyDefault::Example, texts)
@@ -237,7 +237,7 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
     let crl = table.key(
         "crl",
         one_or_more(path(parse::readable_crl)).or_empty("\"clients.crl\""),
-        "PEM file, or an array of them, with revocation lists for client certificates (docs/access-control.md). Each CA needs one. \
+        "PEM or DER file, or an array of them, with revocation lists for client certificates (docs/access-control.md). Each CA needs one. \
          Default: none.",
     );
     let crl_expired = table.key(
@@ -276,9 +276,9 @@ fn crl_missing(table: &ConfigTable<'_>) -> CrlMissing {
         "crl_missing",
         word(&[("refuse", CrlMissing::Refuse), ("accept", CrlMissing::Accept)])
             .or(CrlMissing::Refuse),
-        "What happens with crl when a CA in a client's chain has no list. \"refuse\": the client is refused, because it may be revoked. \
-         \"accept\": that CA counts as having revoked nothing. Set it for a CA that publishes no list; a lost list then lets its revoked \
-         clients in after a restart.",
+        "What happens with crl when a CA in a client's chain has no list, or lacks the partition for that chain. \"refuse\": the client is \
+         refused, because it may be revoked. \"accept\": a missing list counts as empty. Set it for a CA that publishes no list; a lost \
+         list then lets its revoked clients in after a restart.",
     )
 }
 

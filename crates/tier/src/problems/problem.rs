@@ -138,7 +138,7 @@ pub enum ProblemCause {
     FilesRefused,
     /// A `deny_file` has become empty without a reload.
     DenyFileEmpty,
-    /// A client CA has no revocation list, so its clients are refused.
+    /// A revocation list of a client CA, or a partition of it, is missing, so clients are refused.
     CrlMissing,
     /// Instances let different clients in: by their client CAs, revoked certificates, or use of
     /// address lists.

@@ -11,7 +11,7 @@
 //! reach a listed one, as by a cross certificate.
 
 use super::ca_history::{CaAccess, CaChange, CaHistory};
-use super::crl::{Crl, CrlContext};
+use super::crl::{self, Crl, CrlContext};
 use super::revocation::Revocation;
 use crate::files::report::{FileReport, TlsReport};
 use std::sync::Arc;
@@ -67,10 +67,16 @@ impl ListCoverage {
 
     /// Whether `read` has no replacement for the `former` list. A CA may split its list by
     /// distribution points, and may change these. So a part only counts as lost if the CA has fewer
-    /// parts than before.
+    /// parts than before, or if a certificate that has relied on it is no longer covered.
     fn is_lost(&self, former: &Crl, read: &Revocation, context: &CrlContext<'_>) -> bool {
         let is_of_ca = |list: &&Arc<Crl>| list.is_by_ca_of(former, &context.algorithms);
         let successors: Vec<_> = read.lists().iter().filter(is_of_ca).collect();
+        if let Some(needed) = former.relied_on_for.get() {
+            let successors: Vec<&Crl> = successors.iter().map(|list| &***list).collect();
+            if !crl::rely_on(&successors, needed) {
+                return true;
+            }
+        }
         let is_replaced = successors.iter().any(|list| {
             list.distribution_point.is_none()
                 || list.distribution_point == former.distribution_point
@@ -86,8 +92,9 @@ fn report_lost(list: &Crl, access: CaAccess, report: &mut TlsReport) {
         _ => "it is unknown whether clients still send that CA as an intermediate",
     };
     let message = format_args!(
-        "the list of {} is missing in this file, and {reason}; put it back, or rename the file in crl to confirm the removal",
-        list.issuer_name
+        "the list of {}{} is missing in this file, and {reason}; put it back, or rename the file in crl to confirm the removal",
+        list.issuer_name,
+        list.scope.describe().map(|part| format!(" for {part}")).unwrap_or_default()
     );
     FileReport { key: "crl".to_owned(), path: &list.path, report }.mistake::<()>(None, message);
 }

@@ -15,6 +15,7 @@
 use super::signed::SignedData;
 use crate::files::crl_content::CrlContent;
 use crate::files::crl_file::CrlSections;
+use crate::files::crl_scope::{CrlScope, NeededScope};
 use crate::files::facts::{CertificateFacts, key_id_of};
 use crate::files::report::FileReport;
 use crate::files::validity;
@@ -31,12 +32,15 @@ use webpki::{Cert, Error, spki_for_anchor};
 pub(crate) struct Crl {
     content: Arc<CrlContent>,
     pub(crate) path: PathBuf,
-    /// The line where the list begins.
-    pub(crate) line: usize,
+    /// The line where the list begins. `None`: the file is DER.
+    pub(crate) line: Option<usize>,
     /// A certificate of the signer in `client_ca` has another name than the list, or other bytes
     /// for it.
     pub(crate) is_reencoded: bool,
     signer: OnceLock<Vec<u8>>,
+    /// The need of the first certificate that was accepted by this list, or by one that it has
+    /// replaced. The list's successors have to cover that, too.
+    pub(super) relied_on_for: OnceLock<NeededScope>,
 }
 
 impl Deref for Crl {
@@ -167,6 +171,16 @@ impl Crl {
     }
 }
 
+/// Whether these lists of a CA cover a certificate that it has signed. If so, those that take part
+/// remember it.
+pub(super) fn rely_on(lists: &[&Crl], needed: &NeededScope) -> bool {
+    let is_covered = CrlScope::cover(lists.iter().map(|list| &list.scope), needed);
+    for list in lists.iter().filter(|list| is_covered && list.scope.includes(needed)) {
+        list.relied_on_for.get_or_init(|| needed.clone());
+    }
+    is_covered
+}
+
 /// Whether this `SubjectPublicKeyInfo` has signed the list.
 pub(super) fn is_signed_by(
     list: &CrlContent,
@@ -191,7 +205,7 @@ pub(crate) fn with_signers(
 
 fn with_signer(
     parsed: &Arc<CrlContent>,
-    line: usize,
+    line: Option<usize>,
     context: &CrlContext<'_>,
     file: &mut FileReport<'_>,
 ) -> Option<Crl> {
@@ -201,6 +215,7 @@ fn with_signer(
         line,
         is_reencoded: false,
         signer: OnceLock::new(),
+        relied_on_for: OnceLock::new(),
     };
     if let Some(signer) = signer(&list, context, file)? {
         let cas = context.authorities.iter().filter(|ca| ca.public_key == signer.public_key);
@@ -225,7 +240,7 @@ fn signer<'a>(
     let name = &list.issuer_name;
     if !SignedData::read(&list.der).is_some_and(|signed| signed.is_known(algorithms)) {
         let message = "signed in a way that is not verified here; have the CA sign it with SHA-256";
-        return file.mistake(Some(line), message);
+        return file.mistake(line, message);
     }
     let is_named = |facts: &CertificateFacts| facts.subject == list.issuer.canonical;
     // The signature decides. It takes long for long lists, so CAs that the list names come first,
@@ -247,7 +262,7 @@ fn signer<'a>(
             "not signed by {}, which is in client_ca: the list is damaged, or another CA signed it, such as a former key of that name",
             facts.name
         );
-        return file.mistake(Some(line), message);
+        return file.mistake(line, message);
     }
     let which = if candidates.iter().any(|facts| is_named(facts)) {
         format!("a list of another {name} than that in client_ca, with another key")
@@ -257,7 +272,7 @@ fn signer<'a>(
     let message = format_args!(
         "{which}: it only applies to what its own key has signed, and is verified when a client sends that CA as an intermediate"
     );
-    file.warning(Some(line), message);
+    file.warning(line, message);
     Some(None)
 }
 
@@ -275,7 +290,8 @@ fn is_outdated(list: &Crl, ca: &CertificateFacts, context: &CrlContext<'_>) -> b
 
 fn report_dates(list: &Crl, expired: CrlExpired, file: &mut FileReport<'_>) {
     let name = &list.issuer_name;
-    let partition = list.partition().map(|partition| format!(" in the partition for {partition}"));
+    let partition =
+        list.scope.describe().map(|partition| format!(" in the partition for {partition}"));
     let revoked =
         format!("{} revoked by {name}{}", list.serials().len(), partition.unwrap_or_default());
     let Some(expires_at) = list.expires_at else {
@@ -289,7 +305,7 @@ fn report_dates(list: &Crl, expired: CrlExpired, file: &mut FileReport<'_>) {
             CrlExpired::Refuse => "clients of this CA are refused (crl_expired = \"refuse\")",
         };
         let message = format_args!("the list of {name} was good until {date}; {consequence}");
-        file.warning(Some(list.line), message);
+        file.warning(list.line, message);
     }
     file.note(format_args!("{revoked}, good until {date}"));
 }

@@ -19,6 +19,7 @@
 use super::files::TlsFiles;
 use super::files::facts::CertificateFacts;
 use super::files::report::TlsReport;
+use super::files::validity::unix_time;
 use super::policy::TlsPolicy;
 use super::settings::{ClientAuth, ClientSettings, CrlExpired, CrlMissing, ServerSettings};
 use authorities::CaFile;
@@ -114,6 +115,11 @@ impl ClientVerification {
             ClientTrust::new(listener, read, &revocation, &settings.clients, provider, report)
         });
         let trusts: Vec<_> = trusts.collect();
+        for (own, trust) in names.iter().zip(&trusts) {
+            if let Some(before) = former.and_then(|former| former.clients.trust(*own)) {
+                trust.verify_refused_of(before, unix_time(revocation.read_at()));
+            }
+        }
         let recheck = (revocation.count() > 0).then(|| {
             let algorithms = policy.provider.signature_verification_algorithms;
             RevocationRecheck::new(&trusts, revocation.clone(), algorithms)
@@ -238,7 +244,10 @@ pub(super) mod authorities;
 mod ca_history;
 mod coverage;
 pub(super) mod crl;
+mod missing_lists;
 mod name_constraints;
+#[cfg(test)]
+mod partition_tests;
 pub(super) mod path;
 #[cfg(test)]
 mod path_tests;

@@ -26,16 +26,10 @@ pub(crate) struct PathRefusal {
 }
 
 impl PathRefusal {
-    /// For a CA that the client has sent.
-    pub(super) fn sent_without_list(certificate: &[u8]) -> Self {
-        let facts = CertificateFacts::read(0, certificate.to_vec());
-        let holder =
-            facts.map_or(Holder::Intermediate(TlsSide::Client), |facts| Holder::Sent(facts.name));
-        Self { holder, fault: Fault::NoList }
-    }
-
-    pub(super) fn listed_without_list(ca: &CertificateFacts) -> Self {
-        Self { holder: Holder::Listed(ca.name.clone(), TlsSide::Client), fault: Fault::NoList }
+    /// For a CA whose revocation list is missing, or only the `part` for some certificates.
+    pub(super) fn without_list(ca: String, is_listed: bool, part: Option<String>) -> Self {
+        let holder = if is_listed { Holder::Listed(ca, TlsSide::Client) } else { Holder::Sent(ca) };
+        Self { holder, fault: part.map_or(Fault::NoList, Fault::NoPartition) }
     }
 }
 
@@ -66,7 +60,7 @@ const fn ca_key(peer: TlsSide) -> &'static str {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Fault {
     #[error("has a malformed or repeated extension; sign it again")]
     Malformed,
@@ -98,6 +92,8 @@ pub(crate) enum Fault {
     Circle,
     #[error("has no revocation list in crl; add one, an empty one if it has revoked nothing")]
     NoList,
+    #[error("has no revocation list in crl for {0}; add that partition, or the CA's complete list")]
+    NoPartition(String),
 }
 
 /// A certificate in `client_ca` or `ca`.

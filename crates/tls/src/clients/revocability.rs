@@ -7,8 +7,10 @@
 //! key ends that warning, even if a device is still on the wrong list.
 
 use super::crl::Crl;
+use super::missing_lists::{self, MissingList};
 use super::path::{self, ListedCertificate};
 use super::revocation::Revocation;
+use crate::files::crl_scope::{CrlScope, NeededScope};
 use crate::files::facts::CertificateFacts;
 use crate::files::report::{FileReport, shortened};
 use crate::profile::{Profile, TlsSide};
@@ -17,19 +19,35 @@ use std::sync::Arc;
 
 const ADD_LIST: &str = "add a list for each CA to crl, an empty one if it has revoked nothing";
 
+const ADD_PARTITION: &str = "add that partition to crl, or the CA's complete list";
+
 /// The advice for a CA that has no list, while another key of the same name has one. The usual
 /// advice, an empty list, would end the message, but the clients of this key that the other list
 /// names would still get in.
 const SIGN_WITH_EACH_KEY: &str = "the list of another key of that name does not apply, so have each key sign a list of its own \
                                   revoked certificates, and add it to crl";
 
-/// CAs of `client_ca` whose clients are refused, because they have no revocation list.
+/// CAs whose clients are refused, because a revocation list is missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CasWithoutList {
-    /// Their names, for a message.
+    /// Their names, for a message. If only a partition is missing, its description follows.
     pub names: String,
     /// What the operator has to do.
     pub advice: &'static str,
+    lists: Vec<MissingList>,
+}
+
+impl CasWithoutList {
+    pub(super) fn includes(&self, list: &MissingList) -> bool {
+        self.lists.contains(list)
+    }
+}
+
+impl From<MissingList> for CasWithoutList {
+    fn from(list: MissingList) -> Self {
+        let advice = if list.part.is_some() { ADD_PARTITION } else { ADD_LIST };
+        Self { names: list.whose(), advice, lists: vec![list] }
+    }
 }
 
 /// Reports on the trusted certificates of one file, if the listener has revocation lists. `all`
@@ -44,7 +62,10 @@ pub(super) fn report(
     if revocation.lists().is_empty() {
         return Vec::new();
     }
-    let missing = report_missing_lists(listed, revocation, crl_missing, file);
+    let mut missing = report_missing_lists(listed, revocation, crl_missing, file);
+    if crl_missing == CrlMissing::Refuse {
+        missing.extend(report_missing_partitions(listed, revocation, file));
+    }
     let listed: Vec<_> = listed.iter().filter(|one| one.facts.may_sign().is_ok()).collect();
     let cas: Vec<_> = listed.iter().map(|one| &one.facts).collect();
     let all: Vec<_> = all.iter().filter(|facts| facts.may_sign().is_ok()).collect();
@@ -136,9 +157,54 @@ fn report_missing_lists(
         }
         let remedy = format!("{advice}, or write crl_missing = \"accept\"");
         file.lockout(line, format_args!("{gap}, so all clients from there are refused; {remedy}"));
-        missing.push(CasWithoutList { names, advice });
+        let lists =
+            cas.iter().map(|ca| MissingList { ca: ca.name.clone(), is_listed: true, part: None });
+        missing.push(CasWithoutList { names, advice, lists: lists.collect() });
     }
     missing
+}
+
+/// Reports the partitions whose lack the files show: that for a listed intermediate, and the rest
+/// of lists that are only for some reasons.
+fn report_missing_partitions(
+    listed: &[ListedCertificate],
+    revocation: &Revocation,
+    file: &mut FileReport<'_>,
+) -> Vec<CasWithoutList> {
+    let cas = in_service(listed, revocation.read_at());
+    let above = missing_lists::above(listed, revocation);
+    let mut missing: Vec<CasWithoutList> = Vec::new();
+    for (ListedCertificate { facts, .. }, list) in listed.iter().zip(&above) {
+        // A renewed CA is in the file twice, and one covered certificate is enough.
+        let mut all = listed.iter().zip(&above);
+        let is_covered =
+            all.any(|(other, list)| other.facts.public_key == facts.public_key && list.is_none());
+        let list = list.clone().filter(|list| list.part.is_some() && !is_covered).or_else(|| {
+            let lists = revocation.lists_of(facts);
+            let covers_nobody = !covers_kind(&lists, false) && !covers_kind(&lists, true);
+            let part = Some("all reasons of a revocation".to_owned());
+            let list = MissingList { ca: facts.name.clone(), is_listed: true, part };
+            (covers_nobody && !lists.is_empty()).then_some(list)
+        });
+        if let Some(list) = list
+            && cas.iter().any(|ca| ca.der == facts.der)
+            && !missing.iter().any(|known| known.includes(&list))
+        {
+            let message = format_args!(
+                "crl has no list of {}, so all clients of {} are refused; {ADD_PARTITION}, or write crl_missing = \"accept\"",
+                list.whose(),
+                facts.name
+            );
+            file.lockout(Some(facts.line), message);
+            missing.push(list.into());
+        }
+    }
+    missing
+}
+
+/// Whether the lists of a CA cover any of its intermediates, or any of its devices.
+fn covers_kind(lists: &[&Crl], is_ca: bool) -> bool {
+    CrlScope::cover(lists.iter().map(|list| &list.scope), &NeededScope::without_point(is_ca))
 }
 
 /// Whether a certificate that counts as a CA may be a device's own, which needs no list. It is a
@@ -161,17 +227,9 @@ fn is_other_key_of(other: &CertificateFacts, ca: &CertificateFacts) -> bool {
     other.subject == ca.subject && other.public_key != ca.public_key
 }
 
-/// The lists that apply to the clients of a CA: those of its own name, or else the others of its
-/// key.
-fn lists_of<'a>(ca: &'a CertificateFacts, revocation: &'a Revocation) -> Vec<&'a Crl> {
-    let signed = revocation.signed_by(&ca.public_key).map(|list| &**list);
-    let (named, others): (Vec<_>, Vec<_>) =
-        signed.partition(|list| list.issuer.canonical == ca.subject);
-    if named.is_empty() { others } else { named }
-}
-
 fn place(list: &Crl) -> String {
-    format!("in {}, line {}", list.path.display(), list.line)
+    let line = list.line.map(|line| format!(", line {line}"));
+    format!("in {}{}", list.path.display(), line.unwrap_or_default())
 }
 
 fn report_lists(
@@ -181,16 +239,18 @@ fn report_lists(
     file: &mut FileReport<'_>,
 ) {
     let name = &ca.name;
-    let lists = lists_of(ca, revocation);
+    let lists = revocation.lists_of(ca);
     if lists.is_empty() {
         return;
     }
-    let described = shortened(lists.iter().map(|list| match list.partition() {
+    let described = shortened(lists.iter().map(|list| match list.scope.describe() {
         Some(partition) => format!("the partition for {partition} {}", place(list)),
         None => format!("the list {}", place(list)),
     }));
     let mut note = format!("the clients of {name} are covered by {described}");
-    if lists.iter().all(|list| list.distribution_point.is_some()) {
+    if !covers_kind(&lists, false) {
+        note.push_str("; that covers no device which this CA has signed itself");
+    } else if lists.iter().all(|list| list.scope.describe().is_some()) {
         note.push_str("; if the CA has further partitions, crl needs all of them");
     }
     if cas.iter().any(|other| is_other_key_of(other, ca)) {
@@ -223,10 +283,10 @@ fn report_list_of_later_key(
     revocation: &Revocation,
     file: &mut FileReport<'_>,
 ) {
-    let own = lists_of(ca, revocation);
+    let own = revocation.lists_of(ca);
     let age = |facts: &CertificateFacts| (facts.validity.map(|(begin, _)| begin), facts.line);
     let later_keys = cas.iter().filter(|other| is_other_key_of(other, ca) && age(other) > age(ca));
-    let mut later_lists = later_keys.flat_map(|other| lists_of(other, revocation));
+    let mut later_lists = later_keys.flat_map(|other| revocation.lists_of(other));
     let is_left_behind = |by: &Crl| {
         own.iter().all(|list| list.serials().len() == 0 || revocation.is_newer(by, list))
             && by.serials().any(|serial| !own.iter().any(|list| list.has(serial)))
@@ -286,7 +346,7 @@ mod tests {
         let notes = notes(&fixture);
         for expected in [
             "CN=root are covered by the list in 0.crl, line 1\n",
-            "CN=issuing are covered by the partition for http://a.test/1.crl (only CAs) in 1.crl, line 1; if",
+            "CN=issuing are covered by the partition for http://a.test/1.crl (only CAs) in 1.crl, line 1; that covers no device",
         ] {
             assert!(notes.contains(expected), "{notes}");
         }

@@ -1,12 +1,14 @@
 //! The revoked clients of a listener, by all lists together.
 //!
 //! webpki's own check hashes a whole list in every handshake, and ignores a list whose distribution
-//! point is encoded differently than in the certificate. Here, a list applies to everything that
-//! its CA has signed, and all lists of a CA apply together.
+//! point is encoded differently than in the certificate. Here, an entry revokes whatever the
+//! scope of its list is, and all lists of a CA apply together. The scope only decides whether a
+//! list is missing.
 
 use super::crl;
 use super::crl::{Crl, CrlContext, Issuer};
 use crate::files::crl_file::CrlSections;
+use crate::files::facts::CertificateFacts;
 use crate::files::report::{FileReport, TlsReport};
 use crate::files::{TlsFiles, crl_file, validity};
 use crate::settings::CrlExpired;
@@ -56,7 +58,7 @@ impl Revocation {
             if let Some(lists) = lists {
                 for list in lists {
                     let line = list.line;
-                    all.add(list.into(), Some(line), &mut file);
+                    all.add(list.into(), line, &mut file);
                 }
                 continue;
             }
@@ -128,6 +130,15 @@ impl Revocation {
         self.lists.iter().filter(is_by)
     }
 
+    /// The lists that apply to the clients of a listed CA: those of its own name, or else the others
+    /// of its key.
+    pub(crate) fn lists_of(&self, ca: &CertificateFacts) -> Vec<&Crl> {
+        let signed = self.signed_by(&ca.public_key).map(|list| &**list);
+        let (named, others): (Vec<_>, Vec<_>) =
+            signed.partition(|list| list.issuer.canonical == ca.subject);
+        if named.is_empty() { others } else { named }
+    }
+
     /// Only the lists that have not expired.
     pub(crate) fn valid_at(&self, now: UnixTime) -> Self {
         let valid =
@@ -150,11 +161,25 @@ impl Revocation {
         self.check(certificate, || Issuer::listed(path.anchor()), rules, now)
     }
 
-    /// Whether the key of a CA that a client has sent has signed a list.
-    pub(crate) fn has_list_of(&self, ca: &Cert<'_>, rules: &RevocationRules) -> bool {
-        let issuer = Issuer::sent(ca);
-        let mut lists = self.lists.iter();
-        lists.any(|list| list.applies_to(ca.subject(), &issuer, &rules.algorithms) == Ok(true))
+    /// The lists that apply to a certificate, which `issuer` has signed.
+    pub(crate) fn lists_for(
+        &self,
+        certificate: &Cert<'_>,
+        issuer: &Issuer<'_>,
+        rules: &RevocationRules,
+    ) -> Result<Vec<&Crl>, Error> {
+        let name = certificate.issuer();
+        let mut lists = Vec::new();
+        for list in &self.lists {
+            if list.applies_to(name, issuer, &rules.algorithms)? {
+                lists.push(&**list);
+            }
+        }
+        // A CA with two names may issue a list under each, with separate serial numbers.
+        if lists.iter().any(|list| list.issuer.is(name)) {
+            lists.retain(|list| list.issuer.is(name));
+        }
+        Ok(lists)
     }
 
     fn check<'a>(
@@ -167,17 +192,7 @@ impl Revocation {
         if self.lists.is_empty() {
             return Ok(());
         }
-        let (name, issuer) = (certificate.issuer(), issuer());
-        let mut lists = Vec::new();
-        for list in &self.lists {
-            if list.applies_to(name, &issuer, &rules.algorithms)? {
-                lists.push(list);
-            }
-        }
-        // A CA with two names may issue a list under each, with separate serial numbers.
-        if lists.iter().any(|list| list.issuer.is(name)) {
-            lists.retain(|list| list.issuer.is(name));
-        }
+        let lists = self.lists_for(certificate, &issuer(), rules)?;
         let mut expired_at = None;
         let is_same_part = |a: &Crl, b: &Crl| {
             a.issuer.canonical == b.issuer.canonical && a.distribution_point == b.distribution_point
@@ -203,7 +218,7 @@ impl Revocation {
 
     /// When the first list expires, in seconds since the epoch.
     pub(crate) fn good_until(&self) -> Option<i64> {
-        let current = self.newest(&self.lists, Crl::has_same_scope);
+        let current = self.newest(self.lists.iter().map(|list| &**list), Crl::has_same_scope);
         current.iter().filter_map(|list| list.expires_at).min()
     }
 
@@ -215,7 +230,7 @@ impl Revocation {
     /// The newest of those `lists` that `is_same_part` takes for versions of each other.
     fn newest<'a>(
         &self,
-        lists: impl IntoIterator<Item = &'a Arc<Crl>>,
+        lists: impl IntoIterator<Item = &'a Crl>,
         is_same_part: impl Fn(&Crl, &Crl) -> bool,
     ) -> Vec<&'a Crl> {
         let mut newest: Vec<&Crl> = Vec::new();
@@ -244,7 +259,9 @@ impl Revocation {
             // 0.8.0 has this marker for a list that encodes its issuer's name differently than the
             // CA does. Without it, its sessions would not resume here.
             let reencoded = list.is_reencoded.then_some(&b"respelt"[..]);
-            [issuer, key_id].into_iter().chain(reencoded).chain(list.serials())
+            // A client that one partition has let in must not resume where there is another one.
+            let scope = list.distribution_point.as_deref();
+            [issuer, key_id].into_iter().chain(reencoded).chain(scope).chain(list.serials())
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Which client certificates a listener accepts.
 
 use super::authorities::{CaFile, with_issuers};
+use super::missing_lists::RefusedForLists;
 use super::path::{self, ListedCertificate};
 use super::revocability::{self, CasWithoutList};
 use super::revocation::{Revocation, RevocationRules};
@@ -10,6 +11,7 @@ use crate::files::report::TlsReport;
 use crate::settings::{ClientAuth, ClientSettings, CrlExpired};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
+use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +25,9 @@ pub(crate) struct ClientTrust {
     /// The certificates of `client_ca` as they were read; none if no certificate is requested.
     pub(crate) authorities: Arc<[CertificateFacts]>,
     pub(crate) expiry: SessionExpiry,
-    pub(crate) cas_without_list: Vec<CasWithoutList>,
+    /// The missing lists that the files show.
+    cas_without_list: Vec<CasWithoutList>,
+    refused_for_lists: Arc<RefusedForLists>,
 }
 
 /// When a session is no longer enough and the client is verified again, in seconds since the epoch.
@@ -53,6 +57,7 @@ impl ClientTrust {
             authorities: Arc::default(),
             expiry: SessionExpiry::default(),
             cas_without_list: Vec::new(),
+            refused_for_lists: Arc::default(),
         }
     }
 
@@ -99,8 +104,28 @@ impl ClientTrust {
             ),
             expiry,
             cas_without_list,
+            refused_for_lists: Arc::clone(&verifier.refused_for_lists),
             verifier: Arc::new(verifier),
             authorities,
+        }
+    }
+
+    /// The lists that are missing by the files, and those for which a client has been refused.
+    pub(crate) fn missing_lists(&self) -> Vec<CasWithoutList> {
+        let mut revealed = self.refused_for_lists.missing();
+        revealed.retain(|one| !self.cas_without_list.iter().any(|known| known.includes(one)));
+        let revealed = revealed.into_iter().map(CasWithoutList::from);
+        self.cas_without_list.iter().cloned().chain(revealed).collect()
+    }
+
+    /// Verifies the clients that `former` has refused for missing lists, so that a list which is
+    /// still missing stays known.
+    pub(super) fn verify_refused_of(&self, former: &Self, now: UnixTime) {
+        for chain in former.refused_for_lists.chains() {
+            if let Some((own, intermediates)) = chain.split_first() {
+                // The verifier records the only result that matters.
+                self.verifier.verify_client_cert(own, intermediates, now).ok();
+            }
         }
     }
 

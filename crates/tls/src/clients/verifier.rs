@@ -1,11 +1,15 @@
 //! Verifies client certificates.
 //!
 //! `search` finds the paths from the certificate to a CA. Each is then checked for revoked
-//! certificates, and for CAs without a list.
+//! certificates, and for missing lists.
 
-use super::path::{self, ListedCertificate, PathRefusal};
+use super::crl::Issuer;
+use super::missing_lists::{self, MissingList, RefusedForLists};
+use super::path::{ListedCertificate, PathRefusal};
 use super::revocation::{Revocation, RevocationRules};
 use super::search::{INTERMEDIATES_MAX, PathSearch, with_key_of};
+use crate::files::crl_scope::NeededScope;
+use crate::files::facts::CertificateFacts;
 use crate::profile::TlsSide;
 use crate::refused;
 use crate::settings::{ClientAuth, ClientSettings};
@@ -15,7 +19,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use std::cell::OnceCell;
-use webpki::{Error, VerifiedPath};
+use std::sync::Arc;
+use webpki::{Cert, Error, VerifiedPath};
 
 /// Most bytes of CA names in a `CertificateRequest`. Their list has a length of 16 bits, which in
 /// TLS 1.3 also covers the other extensions.
@@ -26,9 +31,10 @@ pub(crate) struct ClientVerifier {
     search: PathSearch,
     names: Vec<DistinguishedName>,
     revocation: Revocation,
-    /// For each listed certificate, the position of a CA from there up to the root that has no revocation
-    /// list. `None`: no lists are demanded.
-    gaps: Option<Vec<Option<usize>>>,
+    /// For each listed certificate, a list that is missing on its way to the root. `None`: no lists
+    /// are demanded.
+    missing_above: Option<Vec<Option<MissingList>>>,
+    pub(super) refused_for_lists: Arc<RefusedForLists>,
     rules: RevocationRules,
     /// Clients without a certificate are accepted.
     is_optional: bool,
@@ -41,7 +47,8 @@ impl ClientVerifier {
         rules: RevocationRules,
         settings: &ClientSettings,
     ) -> Self {
-        let gaps = settings.demands_lists().then(|| gaps(&listed, &revocation));
+        let missing_above =
+            settings.demands_lists().then(|| missing_lists::above(&listed, &revocation));
         let intermediates_max = settings.intermediates_max.map_or(INTERMEDIATES_MAX, usize::from);
         let search = PathSearch::new(TlsSide::Client, listed, rules.algorithms, intermediates_max);
         let names = search.anchors().iter();
@@ -53,28 +60,34 @@ impl ClientVerifier {
             names.clear();
         }
         let is_optional = settings.auth == ClientAuth::Optional;
-        Self { search, names, revocation, gaps, rules, is_optional }
+        let refused_for_lists = Arc::default();
+        Self { search, names, revocation, missing_above, refused_for_lists, rules, is_optional }
     }
 
-    /// Refuses a path with a CA that has no revocation list, if lists are demanded. A pinned
-    /// certificate is its own anchor, and no CA has signed it.
-    fn check_lists(
-        &self,
-        path: &VerifiedPath<'_>,
-        anchor: usize,
-        is_pinned: bool,
-    ) -> Result<(), PathRefusal> {
-        let Some(gaps) = &self.gaps else {
+    /// Refuses a path with a certificate that the lists of its CA do not cover, if lists are
+    /// demanded.
+    fn check_lists(&self, path: &VerifiedPath<'_>, anchor: usize) -> Result<(), MissingList> {
+        let Some(missing_above) = &self.missing_above else {
             return Ok(());
         };
-        let mut sent = path.intermediate_certificates();
-        if let Some(ca) = sent.find(|ca| !self.revocation.has_list_of(ca, &self.rules)) {
-            return Err(PathRefusal::sent_without_list(&ca.der()));
+        let mut certificate = &**path.end_entity();
+        let listed = &self.search.listed()[anchor].facts;
+        // A damaged list has refused the path before.
+        let lists_for = |certificate: &Cert<'_>, issuer: Issuer<'_>| {
+            self.revocation.lists_for(certificate, &issuer, &self.rules).unwrap_or_default()
+        };
+        let mut needed = NeededScope::of(&certificate.der(), false);
+        for ca in path.intermediate_certificates() {
+            MissingList::check(&lists_for(certificate, Issuer::sent(ca)), &needed, false, || {
+                let facts = CertificateFacts::read(0, ca.der().to_vec());
+                facts.map_or_else(|_| "a CA without a readable name".to_owned(), |facts| facts.name)
+            })?;
+            certificate = ca;
+            needed = NeededScope::of(&ca.der(), true);
         }
-        match gaps[anchor].filter(|_| !is_pinned) {
-            Some(at) => Err(PathRefusal::listed_without_list(&self.search.listed()[at].facts)),
-            None => Ok(()),
-        }
+        let lists = lists_for(certificate, Issuer::listed(path.anchor()));
+        MissingList::check(&lists, &needed, true, || listed.name.clone())?;
+        missing_above[anchor].clone().map_or(Ok(()), Err)
     }
 }
 
@@ -93,20 +106,26 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let gap = OnceCell::new();
+        let missing = OnceCell::new();
         let verified = self.search.verify(end_entity, intermediates, now, &|path, anchor| {
             self.revocation.check_path(path, &self.rules, now)?;
-            let is_pinned = self.search.listed()[anchor].facts.der == *end_entity;
-            self.check_lists(path, anchor, is_pinned).map_err(|refusal| {
-                gap.get_or_init(|| refusal);
+            // A pinned certificate is its own anchor, and no CA has signed it.
+            if self.search.listed()[anchor].facts.der == *end_entity {
+                return Ok(());
+            }
+            self.check_lists(path, anchor).map_err(|list| {
+                missing.get_or_init(|| list);
                 Error::UnknownRevocationStatus
             })
         });
         if verified.is_err() {
             refused::record(end_entity);
         }
-        match (verified, gap.into_inner()) {
-            (Err(error), Some(gap)) if error != CertificateError::Revoked.into() => Err(gap.into()),
+        match (verified, missing.into_inner()) {
+            (Err(error), Some(missing)) if error != CertificateError::Revoked.into() => {
+                self.refused_for_lists.record(&missing, end_entity, intermediates);
+                Err(PathRefusal::without_list(missing.ca, missing.is_listed, missing.part).into())
+            }
             (verified, _) => verified.map(|()| ClientCertVerified::assertion()),
         }
     }
@@ -138,23 +157,4 @@ impl ClientCertVerifier for ClientVerifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.rules.algorithms.supported_schemes()
     }
-}
-
-/// For each listed certificate, the position of a CA without a revocation list on its way to the
-/// root, beginning with itself. `None`: on one of its ways, each CA has a list.
-fn gaps(listed: &[ListedCertificate], revocation: &Revocation) -> Vec<Option<usize>> {
-    let has_list = |at: usize| revocation.signed_by(&listed[at].facts.public_key).next().is_some();
-    let mut gaps: Vec<_> = (0..listed.len()).map(|at| (!has_list(at)).then_some(at)).collect();
-    let below_others: Vec<_> =
-        (0..listed.len()).filter(|at| has_list(*at) && !path::is_top(listed, *at)).collect();
-    for at in &below_others {
-        gaps[*at] = listed[*at].issuers.first().copied();
-    }
-    // Each round carries the result at least one level down.
-    for _ in 0..below_others.len() {
-        for at in &below_others {
-            gaps[*at] = listed[*at].issuers.iter().map(|issuer| gaps[*issuer]).min().flatten();
-        }
-    }
-    gaps
 }

@@ -3,6 +3,7 @@
 //! The entries are parsed one at a time and stay in the list's own bytes. A tree of all of them
 //! would take fifteen times the size of the file.
 
+use super::crl_scope::CrlScope;
 use super::signature_checks::SignatureChecks;
 use crate::der::{self, SEQUENCE, contents};
 use crate::distinguished_name::X509Name;
@@ -35,6 +36,8 @@ pub(crate) struct CrlContent {
     pub(crate) key_id: Option<Vec<u8>>,
     /// The extension that limits the list to some of the certificates (§5.2.5).
     pub(crate) distribution_point: Option<Vec<u8>>,
+    /// What that extension says.
+    pub(crate) scope: CrlScope,
     /// The CRL number (§5.2.3).
     number: Option<BigUint>,
     /// When the list was issued, in seconds since the epoch.
@@ -45,7 +48,7 @@ pub(crate) struct CrlContent {
     serials: Vec<Range<usize>>,
 }
 
-/// Why bytes are not the complete list of a CA.
+/// Why bytes are not a usable list of a CA.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CrlFault {
     #[error("the list of revoked certificates is damaged or cut off; fetch it again ({0})")]
@@ -77,9 +80,16 @@ impl CrlContent {
         let extension = |id| list.extensions().iter().find(|one| one.oid == id);
         let key_id = extension(OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER).and_then(key_id);
         let distribution_point = extension(OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
+        let issuer = contents(list.issuer().as_raw());
+        let scope = match distribution_point {
+            Some(extension) => CrlScope::read(extension.value, issuer)
+                .ok_or(nom::Err::Error(X509Error::InvalidExtensions))?,
+            None => CrlScope::COMPLETE,
+        };
         Ok(Self {
+            scope,
             signature_checks: SignatureChecks::default(),
-            issuer: X509Name::new(contents(list.issuer().as_raw())),
+            issuer: X509Name::new(issuer),
             issuer_name: list.issuer().to_string().escape_debug().to_string(),
             key_id,
             distribution_point: distribution_point.map(|extension| extension.value.to_vec()),
@@ -104,34 +114,6 @@ impl CrlContent {
         } else {
             by_date.then(by_number)
         }
-    }
-
-    /// The certificates to which the list is limited, for a message. `None`: it has no limit.
-    pub(crate) fn partition(&self) -> Option<String> {
-        const NAME: u8 = 0xa0;
-        const URI: u8 = 0x86;
-        const SOME_REASONS: u8 = 0x83;
-        let point = self.distribution_point.as_deref()?;
-        let fields = der::values(contents(point)).unwrap_or_default();
-        let names = fields.iter().find_map(|field| der::tagged(NAME, der::tagged(NAME, field)?));
-        let names = names.and_then(der::values).unwrap_or_default();
-        let mut text = match names.iter().find_map(|name| der::tagged(URI, name)) {
-            Some(uri) => uri.escape_ascii().to_string(),
-            None => "some certificates".to_owned(),
-        };
-        for (is_limited, limit) in [
-            (has_flag(point, Tag(1)), " (no CAs)"),
-            (has_flag(point, Tag(2)), " (only CAs)"),
-            (
-                fields.iter().any(|field| field.first() == Some(&SOME_REASONS)),
-                " (only some reasons)",
-            ),
-        ] {
-            if is_limited {
-                text.push_str(limit);
-            }
-        }
-        Some(text)
     }
 
     /// Whether the list revokes this serial number.

@@ -5,21 +5,21 @@
 use super::TlsFiles;
 use super::crl_content::CrlContent;
 use super::pem_file::{ExpectedContent, PemFile, SectionContent};
-use super::pem_sections::PemSection;
 use super::report::{FileReport, TlsFinding};
+use crate::der::{self, SEQUENCE};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 const A_CRL: ExpectedContent = ExpectedContent {
-    what: "a list of revoked certificates",
+    what: "lists of revoked certificates, all in PEM or all in DER",
     is_trust_anchor: false,
     is_long: true,
 };
 
-/// The lists of a file, each with the line where it begins.
-pub(crate) type CrlSections = Vec<(usize, Arc<CrlContent>)>;
+/// The lists of a file, each with the line where it begins. DER has no lines.
+pub(crate) type CrlSections = Vec<(Option<usize>, Arc<CrlContent>)>;
 
 /// The last usable content of each file of revocation lists, which listeners share.
 #[derive(Debug, Default)]
@@ -70,8 +70,14 @@ pub(crate) fn read(files: &TlsFiles<'_>, file: &mut FileReport<'_>) -> Option<Cr
 }
 
 fn parse(content: Vec<u8>, files: &TlsFiles<'_>, file: &mut FileReport<'_>) -> Option<CrlSections> {
-    if let Err(error) = files.check_room(file.path, section_bytes(&content)) {
+    // A list is too long for a length of one byte, and no text begins with these two bytes.
+    let is_der = matches!(content[..], [SEQUENCE, 0x81..=0x84, ..]);
+    let pem_bytes = if is_der { content.len() / 3 * 4 } else { section_bytes(&content) };
+    if let Err(error) = files.check_room(file.path, pem_bytes) {
         return file.mistake(None, error);
+    }
+    if is_der {
+        return parse_der(&content, file);
     }
     let pem = PemFile::parse(&content, &A_CRL, file)?;
     // Parsing makes further copies of a long list.
@@ -83,7 +89,8 @@ fn parse(content: Vec<u8>, files: &TlsFiles<'_>, file: &mut FileReport<'_>) -> O
     }
     let sections = pem.sections.into_iter().filter(|(content, _)| *content == SectionContent::Crl);
     // Read all of them, so that every mistake is reported.
-    let lists: Vec<_> = sections.map(|(_, section)| parse_section(section, file)).collect();
+    let lists: Vec<_> =
+        sections.map(|(_, one)| parse_list(one.der, Some(one.line), file)).collect();
     lists.into_iter().collect()
 }
 
@@ -101,13 +108,28 @@ fn section_bytes(content: &[u8]) -> usize {
     inside.map(<[u8]>::len).sum()
 }
 
-fn parse_section(
-    section: PemSection,
+/// Reads one list, or several that `cat` has joined.
+fn parse_der(mut content: &[u8], file: &mut FileReport<'_>) -> Option<CrlSections> {
+    let mut lists = Vec::new();
+    while !content.is_empty() {
+        let Some((list, rest)) = der::first(content).filter(|_| content[0] == SEQUENCE) else {
+            let message = "a list in DER is cut off, or something else follows it; fetch it again, or name each file in crl";
+            return file.mistake(None, message);
+        };
+        lists.push(parse_list(list.to_vec(), None, file)?);
+        content = rest.trim_ascii_start();
+    }
+    Some(lists)
+}
+
+fn parse_list(
+    der: Vec<u8>,
+    line: Option<usize>,
     file: &mut FileReport<'_>,
-) -> Option<(usize, Arc<CrlContent>)> {
-    match CrlContent::parse(section.der) {
-        Ok(list) => Some((section.line, Arc::new(list))),
-        Err(fault) => file.mistake(Some(section.line), fault),
+) -> Option<(Option<usize>, Arc<CrlContent>)> {
+    match CrlContent::parse(der) {
+        Ok(list) => Some((line, Arc::new(list))),
+        Err(fault) => file.mistake(line, fault),
     }
 }
 
@@ -178,6 +200,32 @@ mod tests {
         read(&files, &mut FileReport { key: "crl".into(), path: "a.crl".as_ref(), report })
             .unwrap();
         assert!((list.len() * 19 / 10..=list.len() * 2).contains(&asked.get()), "{asked:?}");
+    }
+
+    #[test]
+    fn lists_in_der_are_read_to_the_end_of_the_file_or_not_at_all() {
+        let ca = Ca::new("devices");
+        let text = ca.list(&[9]);
+        let [first, second] = [7, 8].map(|serial| der_of(&ca.list(&[serial])));
+        for (parts, expected) in [
+            (&[&first[..]][..], Some(vec![7])),
+            (&[&first, &second, b"\r\n"], Some(vec![7, 8])),
+            (&[&first, b"\n", &second], Some(vec![7, 8])),
+            (&[&first, &second[..second.len() - 1]], None),
+            (&[&first, text.as_bytes()], None),
+            (&[text.as_bytes(), &first], None),
+            (&[ca.certificate.der()], None),
+        ] {
+            let mut folder = MemoryFolder::default();
+            folder.write_bytes("a.crl", &parts.concat());
+            let report = &mut TlsReport::default();
+            let mut file = FileReport { key: "crl".into(), path: "a.crl".as_ref(), report };
+            let serials = read(&folder.files(), &mut file).map(|lists| {
+                lists.iter().flat_map(|(_, list)| list.serials().flatten()).copied().collect()
+            });
+            assert_eq!(report.mistakes.is_empty(), expected.is_some(), "{report:?}");
+            assert_eq!(serials, expected);
+        }
     }
 
     #[test]

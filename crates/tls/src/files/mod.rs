@@ -3,6 +3,7 @@
 pub(super) mod cert_dir;
 pub(super) mod crl_content;
 pub(super) mod crl_file;
+pub(super) mod crl_scope;
 pub(super) mod facts;
 pub(super) mod key_kind;
 pub(super) mod pair;
@@ -71,8 +72,8 @@ impl<'a> TlsFiles<'a> {
         self
     }
 
-    /// Calls `check` with the size of the PEM sections in a file of revocation lists, before they
-    /// are parsed. An error refuses the file.
+    /// Calls `check` with the size that the lists in a file of revocation lists have as PEM, before
+    /// they are parsed. An error refuses the file.
     #[must_use]
     pub fn with_room_check(mut self, check: impl Fn(u64) -> io::Result<()> + 'a) -> Self {
         self.check_room = Box::new(check);
