@@ -1,8 +1,8 @@
 //! Has all members load their changed files before a `kick`. A closed device is back within
 //! milliseconds, at any instance, so none may close before all have the new lists.
 //!
-//! If a file has an error or is not complete in time, the `kick` goes on. That does not change the
-//! exit code, so scripts have to read `warnings`.
+//! If a file has an error or is not complete in time, the `kick` goes on, and its `warnings` make
+//! the command fail. A ban needs no file, so it applies at once, and only reports unusable ones.
 
 use super::backend::AdminBackend;
 use std::collections::BTreeMap;
@@ -22,7 +22,21 @@ pub(super) async fn load_on_all_members(backend: &dyn AdminBackend) -> Vec<Strin
     if !backend.has_access_control() {
         return Vec::new();
     }
-    warnings(until_loaded(|| load_once(backend)).await)
+    warnings(until_loaded(|| load_once(backend, reply_of)).await)
+}
+
+/// Returns warnings about the changed files that have errors. A member that does not answer is left
+/// out, because it gets a ban when it returns.
+pub(super) async fn unusable_on_any_member(backend: &dyn AdminBackend) -> Vec<String> {
+    if !backend.has_access_control() {
+        return Vec::new();
+    }
+    let reply_of = |response: &MemberResponse| response.read().unwrap_or_default();
+    let mut replies = until_loaded(|| load_once(backend, reply_of)).await;
+    for (_, reply) in &mut replies {
+        reply.loading.clear();
+    }
+    warnings(replies)
 }
 
 /// The reply of each instance, by its name.
@@ -39,7 +53,10 @@ async fn until_loaded<F: Future<Output = FileReplies>>(load: impl Fn() -> F) -> 
     replies
 }
 
-async fn load_once(backend: &dyn AdminBackend) -> FileReplies {
+async fn load_once(
+    backend: &dyn AdminBackend,
+    reply_of: fn(&MemberResponse) -> FilesReply,
+) -> FileReplies {
     let others = backend.query_members(&MemberRequest::LoadFiles);
     let mut replies = vec![(backend.name().to_owned(), backend.load_files().await)];
     // An old process accepts no clients.

@@ -1,6 +1,7 @@
 //! Routes that apply operators' orders, and log them with the client's address.
 
 use super::backend::AdminBackend;
+use super::files::unusable_on_any_member;
 use super::reply::{ApiReply, failure, json};
 use super::walker::AdminApi;
 use hyper::StatusCode;
@@ -23,6 +24,10 @@ use tidegate_tier::orders::resolve::{
     Decision, HostDecision, KnownEndpoint, OrderRefusal, OrderRequest,
 };
 use tidegate_wire::network::Network;
+use tokio::time::{Instant, timeout_at};
+
+/// How long the answer to a ban waits for the members to read their files. A request may take 5 s.
+const BAN_WAIT_MAX: Duration = Duration::from_secs(4);
 
 pub(super) async fn order(
     backend: &dyn AdminBackend,
@@ -54,6 +59,7 @@ pub(super) async fn order(
 /// Bans an address or a range, or lifts the ban.
 pub(super) async fn ban(api: &AdminApi, order: &BanOrder, peer: SocketAddr) -> ApiReply {
     let (backend, BanOrder { network, on, lasts, reason }) = (&*api.backend, order);
+    let begun = Instant::now();
     // The members begin to close connections as soon as they have the ban.
     let mut counts = None;
     let mut warnings = Vec::new();
@@ -84,6 +90,12 @@ pub(super) async fn ban(api: &AdminApi, order: &BanOrder, peer: SocketAddr) -> A
     let ended: Vec<_> = ended.iter().map(Network::to_string).collect();
     tracing::info!(%network, on, lasts, reason, %peer, ?ended, "operator changed a ban");
     let (cidr, not_stored) = (network.to_string(), stored.await);
+    let mut unusable_files = Vec::new();
+    if *on {
+        let unusable = timeout_at(begun + BAN_WAIT_MAX, unusable_on_any_member(backend));
+        unusable_files = unusable.await.unwrap_or_default();
+        warnings.extend_from_slice(&unusable_files);
+    }
     json(
         StatusCode::OK,
         &json!(BannedView {
@@ -96,6 +108,7 @@ pub(super) async fn ban(api: &AdminApi, order: &BanOrder, peer: SocketAddr) -> A
             connections: counts.as_ref().map(|counts| counts.connections),
             members: counts.map(|counts| counts.members).unwrap_or_default(),
             warnings,
+            unusable_files,
         }),
     )
 }

@@ -3,6 +3,7 @@
 use super::absent::require_delivery;
 use super::api_client::Client;
 use super::argument::{ArgumentError, span_of};
+use super::closing_notes::require_lists;
 use super::old_processes;
 use super::output::{ban_lines, bans_table};
 use super::remote::{AdminArgs, ViewArgs};
@@ -48,9 +49,11 @@ pub(super) fn ban(args: &BanArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
     let reason = args.reason.as_deref().unwrap_or("");
     let client = admin.client()?;
-    admin.show(&client.ban(args.network, args.lasts, reason)?, ban_lines)?;
+    let response = client.ban(args.network, args.lasts, reason)?;
+    admin.show(&response, ban_lines)?;
     require_delivery(&client)?;
-    old_processes::require_reached(&client, &[])
+    old_processes::require_reached(&client, &[])?;
+    require_lists(&response.view()?.unusable_files)
 }
 
 pub(super) fn unban(args: &UnbanArgs, global: &AdminArgs) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use super::absent::require_all;
 use super::api_client::Client;
 use super::argument::{ArgumentError, span_of, start_of};
-use super::closing_notes::warn_of_rate;
+use super::closing_notes::{require_lists, warn_of_rate};
 use super::output::{
     PrintedEvents, busiest_table, certificate_hint, client_reports, clients_table, event_lines,
     kick_lines, member_notes, memory_notes,
@@ -250,6 +250,7 @@ pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let counts = response.view()?.members;
     require_all(&client, &counts)?;
     old_processes::require_reached(&client, &counts)?;
+    require_lists(&response.view()?.warnings)?;
     // `drain` accepts a broker's address without its port, but here a bare address selects clients.
     if !(args.id || admin.json)
         && response.view()?.connections == 0

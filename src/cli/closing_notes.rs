@@ -4,6 +4,7 @@
 use super::api_client::Client;
 use super::eprint_line;
 use super::output::plain;
+use anyhow::ensure;
 use tidegate_api::views::PoolView;
 
 /// Notes that moved clients get their wills published, if the instance holds none.
@@ -42,4 +43,14 @@ pub(super) fn warn_of_rate(
             ));
         }
     }
+}
+
+/// Fails if the `warnings` of a command name lists that are not in force. A script would otherwise
+/// take a device for locked out that is back within a second.
+pub(super) fn require_lists(warnings: &[String]) -> anyhow::Result<()> {
+    ensure!(
+        warnings.is_empty(),
+        "the command has taken effect, but a changed list is not in force; correct the file that the warning names, and repeat the command"
+    );
+    Ok(())
 }

@@ -72,6 +72,12 @@ impl Site {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Runs a command at the first instance, and returns its exit code and its output.
+    async fn try_run(&self, command: &str) -> (i32, String) {
+        let output = self.tier.output(0, &command.split(' ').collect::<Vec<_>>()).await;
+        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+    }
+
     /// Replaces a text in the file of the first instance.
     fn edit(&self, from: &str, to: &str) {
         let text = std::fs::read_to_string(self.tier.folder().path().join("lb-0.toml")).unwrap();
@@ -249,6 +255,23 @@ async fn a_cold_start_without_the_list_of_a_ca_refuses_only_its_devices() {
 }
 
 #[tokio::test]
+async fn a_device_whose_sent_ca_has_no_list_raises_an_error_until_the_list_comes() {
+    let site = Site::start(&[MTLS]).await;
+    let problem = "has no revocation list of CN=issuing";
+    site.write("first.crl", &site.root.revocation_list(&[]));
+    site.edit("crl = 'crl'", "crl = 'first.crl'");
+    site.run("reload").await;
+    assert!(login(&site.device(0, 8), "good").await.is_none());
+    site.wait_problem(problem, true).await;
+    site.edit("'devices'", "'renamed'");
+    site.run("reload").await;
+    site.wait_problem(&format!("listener renamed {problem}"), true).await;
+    site.write("first.crl", &(site.root.revocation_list(&[]) + &site.issuing.revocation_list(&[])));
+    site.wait_problem(problem, false).await;
+    assert!(login(&site.device(0, 8), "good").await.is_some());
+}
+
+#[tokio::test]
 async fn members_shows_an_instance_that_lets_other_clients_in() {
     let site = Site::start(&[MTLS, MTLS]).await;
     let wait_differs = async |what: &str, differs: bool| {
@@ -279,8 +302,9 @@ async fn members_shows_an_instance_that_lets_other_clients_in() {
 async fn run_until_loaded(site: &Site, command: &str) {
     let is_loaded = async || {
         let begun = tokio::time::Instant::now();
-        let output = site.run(command).await;
+        let (code, output) = site.try_run(command).await;
         let warns = output.contains("listener devices") || output.contains("may get in again");
+        assert_eq!(code, i32::from(warns && command.starts_with("kick")), "{output}");
         assert!(!warns || begun.elapsed().as_millis() >= 1500, "it has not waited: {output}");
         !warns
     };
@@ -310,17 +334,41 @@ async fn kick_and_reload_act_on_the_files_as_they_are_now() {
 }
 
 #[tokio::test]
-async fn kick_closes_and_warns_if_a_file_is_damaged_or_may_be_cut_off() {
+async fn kick_closes_and_fails_if_a_file_is_damaged_or_may_be_cut_off() {
     let site = Site::start(&[&format!("{MTLS}\n{LISTS}")]).await;
     let mut kicked = login(&site.device(0, 7), "kicked").await.unwrap();
     site.write("crl", "<html>");
     site.write("deny", "127.7.0.0/2");
-    let output = site.run("kick kicked").await;
+    let (code, output) = site.try_run("kick kicked").await;
+    assert_eq!(code, 1, "{output}");
     for part in ["on lb-0: listener devices: a changed file cannot be used", "line feed"] {
         assert!(output.contains(part), "{output}");
     }
     assert!(login(&site.device(0, 8), "good").await.is_some());
     kicked.closed().await.unwrap();
+}
+
+#[tokio::test]
+async fn kick_and_ban_fail_while_a_list_of_any_instance_is_unusable_but_not_for_a_certificate() {
+    let site = Site::start(&["", MTLS]).await;
+    let wait_for = async |expected: i32| {
+        for command in ["kick nobody", "ban 127.7.0.1"] {
+            let run = async || site.try_run(command).await;
+            wait::for_watched_file(command, run, |(code, output)| {
+                *code == expected && output.contains("on lb-1: listener devices") == (expected == 1)
+            })
+            .await;
+        }
+    };
+    site.write("crl", "<html>");
+    wait_for(1).await;
+    assert!(login(&site.plain(0, "127.7.0.1"), "banned").await.is_none());
+    site.run("unban 127.7.0.1").await;
+    site.revoke(&[7]);
+    site.write("server", "<html>");
+    wait_for(0).await;
+    assert!(login(&site.device(1, 7), "stolen").await.is_none());
+    assert!(login(&site.device(1, 8), "good").await.is_some());
 }
 
 #[tokio::test]

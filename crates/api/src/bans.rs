@@ -62,6 +62,9 @@ pub struct BannedView {
     pub members: Vec<MemberCountView>,
     /// What the operator should know about the ban.
     pub warnings: Vec<String>,
+    /// Those of the warnings that name a changed list which cannot be used.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unusable_files: Vec<String>,
 }
 
 /// An operator's request to ban or unban addresses.

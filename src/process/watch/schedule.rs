@@ -88,7 +88,9 @@ impl WaitingCommand {
         {
             if self.needs(whose, watched) {
                 reply.loading.push(format!("{whose}: {}", why_not_loaded(&watched.state)));
-            } else if let Some(mistake) = watched.state.mistake() {
+            } else if let Some(mistake) = watched.state.mistake()
+                && !watched.has_client_files
+            {
                 reply.unusable.push(format!("{whose}: a changed file cannot be used: {mistake}"));
             }
         }
@@ -110,6 +112,8 @@ struct WatchedFiles {
     running: Option<RunningCheck>,
     /// When the last check began that has left no change unread.
     current_at: Option<Instant>,
+    /// The mistakes of a listener are only in its own certificates, which let no client in.
+    has_client_files: bool,
 }
 
 struct RunningCheck {
@@ -292,6 +296,9 @@ impl FileWatch {
         let fault = check.owner.fault(&state, is_emptied && !watched.state.is_confirmed());
         faults.extend(fault.map(|fault| (whose.clone(), fault)));
         drop(faults);
+        if let Some(FileUpdate::Certificates(renewal)) = &update {
+            watched.has_client_files = renewal.has_client_files();
+        }
         if update.is_some_and(|update| check.owner.apply(whose, update, &self.admin)) {
             self.listeners.announce_change();
         }
