@@ -1,12 +1,14 @@
 """Certificates, and who has which of them, as data. Nothing is signed here."""
 
 import enum
+import functools
+import operator
 import ssl
 from dataclasses import dataclass, field, replace
 from typing import Self
 
 from . import der
-from .extensions import Extension, Id, basic_constraints, extended_key_usage, key_usage
+from .extensions import Extension, Id, basic_constraints, extended_key_usage, key_usage, point_name
 
 # The first and the last year. They are far from today, so that no result depends on the clock.
 VALID, EXPIRED, NOT_YET_VALID = (2020, 2099), (2020, 2021), (2098, 2099)
@@ -31,6 +33,36 @@ class AuthorityId(enum.Enum):
     WRONG_ISSUER = enum.auto()
 
 
+# The reasons for a revocation, as bits of ReasonFlags (RFC 5280 §4.2.1.13).
+COMPROMISES, OTHER_REASONS = 0x60, 0x1F
+ALL_REASONS = COMPROMISES | OTHER_REASONS
+
+
+@dataclass(frozen=True)
+class Scope:
+    """The certificates that one revocation list is for. By default it is the complete list of its CA."""
+
+    point: str | None = None
+    has_devices: bool = True
+    has_cas: bool = True
+    reasons: int = ALL_REASONS
+
+    def includes(self, certificate: "Certificate") -> bool:
+        """A certificate that names no distribution point belongs to each."""
+        constraints, points = certificate.extension(Id.BASIC_CONSTRAINTS), certificate.extension(Id.CRL_POINTS)
+        has_kind = self.has_cas if constraints and der.TRUE in constraints.value else self.has_devices
+        return has_kind and (self.point is None or points is None or point_name(self.point) in points.value)
+
+    def extensions(self) -> list[Extension]:
+        fields = [
+            point_name(self.point) if self.point else b"",
+            b"" if self.has_cas else b"\x81\x01\xff",
+            b"" if self.has_devices else b"\x82\x01\xff",
+            b"" if self.reasons == ALL_REASONS else b"\x83" + der.flags(self.reasons)[1:],
+        ]
+        return [Extension(Id.LIST_SCOPE, der.sequence(*fields), is_critical=True)] if any(fields) else []
+
+
 @dataclass(eq=False)
 class Certificate:
     subject: str
@@ -51,10 +83,18 @@ class Certificate:
     # How it writes the name of its issuer.
     issuer_string_tag: int = der.UTF8_STRING
     has_issuer_in_capitals: bool = False
+    # Those of its own revocation lists that the listener has.
+    lists: tuple[Scope, ...] = (Scope(),)
 
     @property
     def signer(self) -> "Certificate":
         return self.issuer or self
+
+    @property
+    def is_covered(self) -> bool:
+        """Whether the lists of its signer would have it, for whatever reason it were revoked."""
+        reasons = [scope.reasons for scope in self.signer.lists if scope.includes(self)]
+        return functools.reduce(operator.or_, reasons, 0) == ALL_REASONS
 
     def extension(self, wanted: Id) -> Extension | None:
         return next((each for each in self.extensions if each.id == wanted and self.version == 3), None)
@@ -79,7 +119,7 @@ class Chain:
     listed: list[Certificate]
     # What the client sends after its own certificate.
     sent: list[Certificate]
-    # None: the listener has no revocation lists. Otherwise each CA of the path has one, unless it is in `without_list`.
+    # None: the listener has no revocation lists. Otherwise each CA of the path has its `lists`, unless it is in `without_list`.
     revoked: list[Certificate] | None = None
     without_list: list[Certificate] = field(default_factory=list)
     # A broker sends the chain, and `listed` is the `ca` of its pool.

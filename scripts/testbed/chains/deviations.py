@@ -1,17 +1,19 @@
 """What can be unusual about one certificate of a chain. Many deviations are harmless; HAProxy decides which."""
 
 import enum
+import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
 from . import der
-from .chain import EXPIRED, NOT_YET_VALID, AuthorityId, Certificate, Chain
+from .chain import COMPROMISES, EXPIRED, NOT_YET_VALID, OTHER_REASONS, AuthorityId, Certificate, Chain, Scope
 from .extensions import (
     POLICY,
     Extension,
     Id,
     alt_names,
     basic_constraints,
+    crl_points,
     extended_key_usage,
     general_name,
     key_usage,
@@ -92,6 +94,18 @@ def _without_list(chain: Chain, certificate: Certificate) -> None:
 def _revoked_without_list(chain: Chain, certificate: Certificate) -> None:
     _revoked(chain, certificate)
     _without_list(chain, certificate)
+
+
+def _partitioned(points: tuple[str, ...], lists: tuple[Scope, ...], is_revoked: bool) -> Change:
+    """The certificate names these distribution points, and the listener has these lists of its issuer."""
+
+    def change(chain: Chain, certificate: Certificate) -> None:
+        if points:
+            certificate.put(crl_points(*points))
+        certificate.signer.lists = lists
+        chain.revoked = [*(chain.revoked or []), *([certificate] if is_revoked else [])]
+
+    return change
 
 
 def _hiding(device_names: Extension) -> Change:
@@ -297,7 +311,31 @@ def _validity() -> Iterator[Deviation]:
     yield Deviation("a revocation list, but no cRLSign", Role.CA, _without_crl_sign, is_everywhere=True)
 
 
+def _partitions() -> Iterator[Deviation]:
+    own, other, mirror = (f"http://ca.example/{name}.crl" for name in ("own", "other", "mirror"))
+    compromises, other_reasons = Scope(reasons=COMPROMISES), Scope(reasons=OTHER_REASONS)
+    all_points = {"no point": (), "a point": (own,), "two points": (mirror, own)}
+    all_lists = {
+        "the complete list": (Scope(),),
+        "its partition": (Scope(own),),
+        "another partition": (Scope(other),),
+        "both partitions": (Scope(other), Scope(own)),
+        "another partition and the complete list": (Scope(other), Scope()),
+        "its partition for devices": (Scope(own, has_cas=False),),
+        "a list for devices": (Scope(has_cas=False),),
+        "a list for CAs": (Scope(has_devices=False),),
+        "a list for CAs, and its partition for devices": (Scope(has_devices=False), Scope(own, has_cas=False)),
+        "a list for CAs, and another partition for devices": (Scope(has_devices=False), Scope(other, has_cas=False)),
+        "a list for some reasons": (compromises,),
+        "lists for all reasons": (compromises, other_reasons),
+    }
+    for (named, points), (present, lists), is_revoked in itertools.product(all_points.items(), all_lists.items(), (False, True)):
+        name = f"{'revoked, ' if is_revoked else ''}names {named}, with {present}"
+        yield Deviation(name, Role.ANY, _partitioned(points, lists, is_revoked), is_everywhere=len(points) == 1 and not is_revoked)
+
+
 # A seed first picks a group, so that the many name constraints do not crowd out the rest.
 GROUPS = [
-    list(group()) for group in (_basic_constraints, _usages, _other_extensions, _name_constraints, _signatures, _identities, _validity)
+    list(group())
+    for group in (_basic_constraints, _usages, _other_extensions, _name_constraints, _signatures, _identities, _validity, _partitions)
 ]

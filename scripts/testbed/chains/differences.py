@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from . import der
-from .chain import AuthorityId, Certificate, Chain
-from .extensions import USAGES, Id, basic_constraints, netscape_type
+from .chain import ALL_REASONS, AuthorityId, Certificate, Chain, Scope
+from .extensions import USAGES, Id, basic_constraints, crl_points, netscape_type
 
 DOCS = Path(__file__).parents[3] / "docs"
 TESTING = "contributors/testing.md"
@@ -95,9 +95,31 @@ def _allow_signing_lists(chain: Chain) -> None:
 
 
 def _drop_lists_of_pinned(chain: Chain) -> None:
-    is_revoked = chain.device in (chain.revoked or []) and chain.device.signer not in chain.without_list
+    lists = () if chain.device.signer in chain.without_list else chain.device.signer.lists
+    is_revoked = chain.device in (chain.revoked or []) and any(scope.includes(chain.device) for scope in lists)
     if chain.device in chain.listed and not is_revoked:
         chain.revoked = None
+
+
+def _name_all_points(chain: Chain) -> None:
+    for certificate in chain.path[:-1]:
+        points = [scope.point for scope in certificate.signer.lists if scope.point]
+        if points and not certificate.extension(Id.CRL_POINTS):
+            certificate.put(crl_points(*points))
+
+
+def _merge_reasons(chain: Chain) -> None:
+    for certificate in chain.path[1:]:
+        if sum(scope.reasons for scope in certificate.lists if scope.reasons != ALL_REASONS) == ALL_REASONS:
+            certificate.lists = (Scope(),)
+
+
+def _give_root_a_partition(chain: Chain) -> None:
+    root, point = chain.root, "http://ca.example/root.crl"
+    points = root.extension(Id.CRL_POINTS)
+    if root.lists != (Scope(),) and root is not chain.device and (points is None or points.value != der.NULL):
+        root.put(crl_points(point))
+        root.lists += (Scope(point),)
 
 
 def _in_path(is_unusual: Callable[[Certificate], bool]) -> Callable[[Chain], bool]:
@@ -165,6 +187,9 @@ TOLERANCES = (
     Tolerance(TESTING, "revokes the root's own serial number", _pardon_root),
     Tolerance(TESTING, "has signed its revocation list without `cRLSign`", _allow_signing_lists),
     Tolerance(TESTING, "A pinned certificate has no revocation list", _drop_lists_of_pinned),
+    Tolerance(TESTING, "split by the reasons for a revocation", _merge_reasons),
+    Tolerance(TESTING, "A certificate names no distribution point", _name_all_points),
+    Tolerance(TESTING, "A root's own lists leave out the root itself", _give_root_a_partition),
     Tolerance(TESTING, "without a signature of that root which tidegate can verify", _unlist_unverifiable_issuers),
 )
 

@@ -15,6 +15,7 @@ class Id(enum.StrEnum):
     ISSUER_ALT_NAME = "2.5.29.18"
     BASIC_CONSTRAINTS = "2.5.29.19"
     CRL_NUMBER = "2.5.29.20"
+    LIST_SCOPE = "2.5.29.28"
     NAME_CONSTRAINTS = "2.5.29.30"
     CRL_POINTS = "2.5.29.31"
     POLICIES = "2.5.29.32"
@@ -73,6 +74,15 @@ def name_constraints(permitted: Sequence[str] = (), excluded: Sequence[str] = ()
         if names
     ]
     return Extension(Id.NAME_CONSTRAINTS, der.sequence(*lists), is_critical)
+
+
+def point_name(uri: str) -> bytes:
+    """The field distributionPoint, of a certificate or of a revocation list."""
+    return der.tagged(0, der.tagged(0, general_name(f"URI:{uri}")))
+
+
+def crl_points(*uris: str) -> Extension:
+    return Extension(Id.CRL_POINTS, der.sequence(*(der.sequence(point_name(uri)) for uri in uris)))
 
 
 def with_sides_swapped(extension: Extension) -> Extension:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ..process import SetupError
 from . import der
-from .chain import VALID, AuthorityId, Certificate, Chain, Key, authority
+from .chain import VALID, AuthorityId, Certificate, Chain, Key, Scope, authority
 from .extensions import Extension, Id
 
 # For each hash: its own id, and those of its signatures with ECDSA and with RSA.
@@ -54,7 +54,8 @@ class Pki:
         if chain.revoked is not None:
             issuers = [issuer for issuer in chain.path[1:] or [chain.device] if issuer not in chain.without_list]
             # Neither server starts with an empty file.
-            crl = self._write("X509 CRL", [self._revocation_list(issuer, chain.revoked) for issuer in issuers or [authority("Stranger")]])
+            lists = [(issuer, scope) for issuer in issuers or [authority("Stranger")] for scope in issuer.lists]
+            crl = self._write("X509 CRL", [self._revocation_list(issuer, scope, chain.revoked) for issuer, scope in lists])
         certificates = self._write("CERTIFICATE", map(self._certificate, [chain.device, *chain.sent]))
         others = self._write("CERTIFICATE", map(self._certificate, chain.sent)) if chain.sent else None
         return Files(Trust(client_ca, crl), certificates, others, self._key_file(chain.device.key), chain.is_of_broker)
@@ -96,17 +97,19 @@ class Pki:
             fields += [der.tagged(1, der.tagged(4, der.name(name))), der.integer(serial, tag=0x82)]
         return [*own, Extension(Id.AUTHORITY_KEY_ID, der.sequence(*fields))]
 
-    def _revocation_list(self, issuer: Certificate, revoked: list[Certificate]) -> bytes:
+    def _revocation_list(self, issuer: Certificate, scope: Scope, revoked: list[Certificate]) -> bytes:
         scheme = Scheme.of(issuer.key, "sha256", salt=None)
-        entries = [der.sequence(der.integer(each.serial), der.new_year(VALID[0])) for each in revoked if each.signer is issuer]
+        serials = [each.serial for each in revoked if each.signer is issuer and scope.includes(each)]
+        entries = [der.sequence(der.integer(serial), der.new_year(VALID[0])) for serial in serials]
         authority_id = Extension(Id.AUTHORITY_KEY_ID, der.sequence(der.value(0x80, _key_id(issuer.key))))
+        extensions = [authority_id, Extension(Id.CRL_NUMBER, der.integer(1)), *scope.extensions()]
         body = der.sequence(
             der.integer(1),
             scheme.identifier,
             der.name(issuer.subject),
             *map(der.new_year, VALID),
             der.sequence(*entries) if entries else b"",
-            der.tagged(0, der.sequence(authority_id.encoded(), Extension(Id.CRL_NUMBER, der.integer(1)).encoded())),
+            der.tagged(0, der.sequence(*(extension.encoded() for extension in extensions))),
         )
         return der.sequence(body, scheme.identifier, der.bits(_sign(body, self._key_file(issuer.key), scheme.options)))
 

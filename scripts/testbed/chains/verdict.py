@@ -73,6 +73,8 @@ def _is_good_without_root(chain: Chain, pki: Pki) -> bool:
         return False
     if any(each in chain.without_list for each in chain.path[1 : chain.path.index(anchor) + 1]):
         return False
+    if chain.revoked is not None and not all(each.is_covered for each in chain.path[: chain.path.index(anchor)]):
+        return False
     # OpenSSL would demand a list from the missing root, too.
     files = pki.files(replace(chain, revoked=None))
     return NO_ROOT in _objection(files) and not _objection(files, "-partial_chain")
