@@ -76,20 +76,14 @@ impl CrlContent {
             // list, or their certificates would not count as revoked.
             return Err(nom::Err::Error(X509Error::InvalidCertificate).into());
         }
-        check_extensions(&list)?;
+        let scope = check_extensions(&list)?;
         let extension = |id| list.extensions().iter().find(|one| one.oid == id);
         let key_id = extension(OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER).and_then(key_id);
         let distribution_point = extension(OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
-        let issuer = contents(list.issuer().as_raw());
-        let scope = match distribution_point {
-            Some(extension) => CrlScope::read(extension.value, issuer)
-                .ok_or(nom::Err::Error(X509Error::InvalidExtensions))?,
-            None => CrlScope::COMPLETE,
-        };
         Ok(Self {
             scope,
             signature_checks: SignatureChecks::default(),
-            issuer: X509Name::new(issuer),
+            issuer: X509Name::new(contents(list.issuer().as_raw())),
             issuer_name: list.issuer().to_string().escape_debug().to_string(),
             key_id,
             distribution_point: distribution_point.map(|extension| extension.value.to_vec()),
@@ -184,7 +178,8 @@ fn key_id(extension: &X509Extension<'_>) -> Option<Vec<u8>> {
     }
 }
 
-fn check_extensions(list: &CertificateRevocationList<'_>) -> Result<(), CrlFault> {
+/// Checks that all extensions are supported, and returns the scope that they give the list.
+fn check_extensions(list: &CertificateRevocationList<'_>) -> Result<CrlScope, CrlFault> {
     const INDIRECT: Tag = Tag(4);
     const OF_ATTRIBUTES: Tag = Tag(5);
     let known = [
@@ -192,6 +187,7 @@ fn check_extensions(list: &CertificateRevocationList<'_>) -> Result<(), CrlFault
         OID_X509_EXT_CRL_NUMBER,
         OID_X509_EXT_ISSUER_DISTRIBUTION_POINT,
     ];
+    let mut scope = CrlScope::COMPLETE;
     for extension in list.extensions() {
         let is_distribution_point = extension.oid == OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
         if extension.oid == OID_X509_EXT_DELTA_CRL_INDICATOR {
@@ -202,9 +198,12 @@ fn check_extensions(list: &CertificateRevocationList<'_>) -> Result<(), CrlFault
             return Err(CrlFault::OfAttributes);
         } else if extension.critical && !known.contains(&extension.oid) {
             return Err(CrlFault::CriticalExtension(extension.oid.to_string()));
+        } else if is_distribution_point {
+            scope = CrlScope::read(extension.value, contents(list.issuer().as_raw()))
+                .ok_or(nom::Err::Error(X509Error::InvalidExtensions))?;
         }
     }
-    Ok(())
+    Ok(scope)
 }
 
 /// Whether a flag of an `IssuingDistributionPoint` is set.
