@@ -32,7 +32,8 @@ pub use key::{Declaration, KeyDefault, ValueForm};
 pub(crate) use resolve::capacity::reserved;
 pub use settings::{
     AccessLog, AdminSettings, AdminTls, AdminToken, BanSettings, Config, DrainSettings,
-    InstanceSettings, LogSettings, NameServerSettings, PoolConfig, TicketMode, TlsSettings,
+    InstanceSettings, LogSettings, NameServerSettings, PoolConfig, TenantCa, TicketMode,
+    TlsSettings,
 };
 
 use context::{ConfigContext, Findings};

@@ -4,6 +4,7 @@ use super::error::ConfigError;
 use super::secrecy::without_queries;
 use hickory_proto::rr::Name;
 use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -49,6 +50,8 @@ pub struct Config {
     pub listeners: Vec<listener::Settings>,
     /// `[pools]`, sorted by name, at least one.
     pub pools: Vec<PoolConfig>,
+    /// The pools that rules reserve for tenants.
+    pub reserved_pools: ReservedPools,
     /// Errors that keep only some clients out. They fail `check`, a reload and an upgrade, after
     /// which the running instance goes on. A cold start has no such instance, and serves the other
     /// clients. Empty unless the file was read by [`super::load_for_start`].
@@ -82,6 +85,18 @@ impl Config {
         };
         std::iter::successors(Some(pool), next)
     }
+}
+
+/// The CAs whose clients may use a pool, by the pool's name. Other pools are open to all clients.
+pub(super) type ReservedPools = BTreeMap<String, BTreeSet<TenantCa>>;
+
+/// The `client_ca` of a tenant's certificate.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TenantCa {
+    /// The name of the listener that has the certificate.
+    pub listener: String,
+    /// The file of the CAs.
+    pub file: PathBuf,
 }
 
 /// `[instance]`

@@ -7,7 +7,7 @@
 use super::handover::{InheritedSockets, OutgoingSockets, SocketRole};
 use super::systemd::fd_store::FdStore;
 use crate::config::{Config, Environment as _, PARSED_CRLS, System, files};
-use crate::running::contexts::ContextDependencies;
+use crate::running::contexts::{ContextDependencies, tenants_by_pool};
 use crate::running::listeners::{ActiveListener, ActiveListeners};
 use crate::running::pool_set::PoolSet;
 use arc_swap::ArcSwap;
@@ -313,9 +313,12 @@ impl ListenerSet {
         let mut open: Vec<_> = self.open.drain(..).map(Some).collect();
         let mut active = Vec::with_capacity(prepared.0.len());
         let pools = pools.now();
-        for prepared in prepared.0 {
+        // For all listeners first, because one may lead to the pool of another one's tenant.
+        let identities = prepared.0.iter_mut().map(|listener| listener.identity.take());
+        let stores: Vec<_> = identities.map(|identity| identity.map(PreparedTls::commit)).collect();
+        let tenants = tenants_by_pool(config, &stores.iter().flatten().collect::<Vec<_>>());
+        for (prepared, store) in prepared.0.into_iter().zip(stores) {
             let settings = prepared.settings;
-            let store = prepared.identity.map(PreparedTls::commit);
             let shared = ContextDependencies {
                 worker_slots: &self.worker_slots,
                 metrics: &self.metrics,
@@ -323,6 +326,7 @@ impl ListenerSet {
                 goodbyes: &self.goodbyes,
                 config,
                 pools: &pools,
+                tenants: &tenants,
             };
             let contexts = shared.contexts(&settings, store.as_ref());
             let kept = prepared.kept.and_then(|kept| Some((kept, open[kept].take()?)));

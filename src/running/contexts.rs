@@ -4,7 +4,9 @@
 
 use super::pool_set::Pools;
 use crate::config::Config;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use tidegate_brokers::pool::Transport;
 use tidegate_relay::goodbye::Goodbyes;
 use tidegate_relay::listener::{ListenerProtocol, Settings, WorkerSlot};
 use tidegate_relay::relay::{
@@ -12,7 +14,7 @@ use tidegate_relay::relay::{
     Settings as RelaySettings, ZoneContexts,
 };
 use tidegate_runtime::metrics::Metrics;
-use tidegate_tls::Store;
+use tidegate_tls::{Store, TenantCas};
 
 /// What the contexts of all listeners have in common.
 pub(crate) struct ContextDependencies<'a> {
@@ -22,6 +24,22 @@ pub(crate) struct ContextDependencies<'a> {
     pub(crate) goodbyes: &'a Arc<Goodbyes>,
     pub(crate) config: &'a Config,
     pub(crate) pools: &'a Pools,
+    pub(crate) tenants: &'a TenantsByPool,
+}
+
+/// The owners of the reserved pools.
+pub(crate) type TenantsByPool = HashMap<String, Arc<TenantCas>>;
+
+/// `stores`: those of all listeners with TLS.
+pub(crate) fn tenants_by_pool(config: &Config, stores: &[&Arc<Store>]) -> TenantsByPool {
+    let pools = config.reserved_pools.iter().map(|(pool, owners)| {
+        let owners = owners.iter().filter_map(|ca| {
+            let store = stores.iter().find(|store| store.name() == ca.listener)?;
+            Some((Arc::clone(store), ca.file.clone()))
+        });
+        (pool.clone(), Arc::new(TenantCas::new(owners)))
+    });
+    pools.collect()
 }
 
 /// One listener. Each method returns a context for each worker, and those share their settings.
@@ -55,8 +73,24 @@ impl ContextDependencies<'_> {
         settings: &Settings,
         store: Option<&Arc<Store>>,
     ) -> Vec<Arc<ListenerContext>> {
-        let relay = &Arc::new(settings.relay.clone());
-        Builder { shared: self, settings, store, relay }.listener()
+        let mut relay = settings.relay.clone();
+        if let Some(ws) = &mut relay.ws {
+            ws.headers_of_pools = self.headers_of_pools(settings);
+        }
+        Builder { shared: self, settings, store, relay: &Arc::new(relay) }.listener()
+    }
+
+    /// The `ws.headers` of all pools that the clients of a listener can reach, each once.
+    fn headers_of_pools(&self, settings: &Settings) -> Vec<String> {
+        let chosen: BTreeSet<_> = settings.pools().collect();
+        let reached = chosen.into_iter().flat_map(|pool| self.config.with_fallbacks(pool));
+        let mut headers = BTreeSet::new();
+        for running in reached.filter_map(|pool| self.pools.get(pool)) {
+            if let Transport::Ws(upstream) = &running.settings.pool.transport {
+                headers.extend(upstream.headers.iter().cloned());
+            }
+        }
+        Vec::from_iter(headers)
     }
 }
 
@@ -111,8 +145,15 @@ impl Builder<'_> {
     /// The contexts of one pool, with its fallbacks: the configuration was checked to have no loop
     /// of them.
     fn of_pool(&self, name: &str, route: PoolRoute<'_>) -> Vec<Arc<ListenerContext>> {
-        let ContextDependencies { worker_slots, metrics, abuse_tracker, goodbyes, config, pools } =
-            self.shared;
+        let ContextDependencies {
+            worker_slots,
+            metrics,
+            abuse_tracker,
+            goodbyes,
+            config,
+            pools,
+            tenants,
+        } = self.shared;
         let settings = self.settings;
         let running = pools.get(name).expect("the configuration was checked: every pool exists");
         let fallback = running.settings.pool.fallback.as_ref().map(|fallback| {
@@ -128,6 +169,7 @@ impl Builder<'_> {
         // With routes, the client's own TLS goes through to the broker and is not encrypted again.
         let outbound = running.settings.tls.clone().filter(|_| settings.routes.is_none());
         let outbound = outbound.map(Arc::new);
+        let tenants = tenants.get(name).filter(|_| !settings.is_client_auth_optional());
         let zones = running.settings.pool.zones.clone().filter(|zones| zones.own.is_some());
         let zones = zones.map(Arc::new);
         let contexts = worker_slots.iter().enumerate().map(|(worker, worker_slot)| {
@@ -136,6 +178,7 @@ impl Builder<'_> {
                 parse_mqtt: settings.protocol != ListenerProtocol::Tcp,
                 settings: Arc::clone(self.relay),
                 pool: Arc::clone(&running.pool),
+                tenants: tenants.cloned(),
                 tls: self.store.cloned(),
                 routes: None,
                 legacy: None,
@@ -153,7 +196,7 @@ impl Builder<'_> {
                 by_zone: None,
                 registry: Arc::clone(&worker_slot.registry),
                 clock: worker_slot.clock.clone(),
-                handshakes_max: config.limits.handshakes_max as usize,
+                handshakes_max: config.limits.handshakes_max,
                 abuse_tracker: Arc::clone(abuse_tracker),
                 access: config.log.access,
             };

@@ -79,5 +79,6 @@ mod vanished;
 mod version;
 mod websocket;
 mod websocket_ends;
+mod websocket_headers;
 mod websocket_messages;
 mod zones;

@@ -146,8 +146,8 @@ pub enum CloseReason {
     #[strum(message = "unsupported MQTT version")]
     #[strum(props(remedy = "Update the client."))]
     UnsupportedVersion,
-    /// A rule of `mqtt.deny` applies, a value for `mqtt.rewrite` is missing, or the common name of
-    /// the certificate cannot go into the PROXY header.
+    /// A rule of `mqtt.deny` applies, a value for `mqtt.rewrite` is missing, the pool is reserved
+    /// for a tenant's CA, or the common name of the certificate cannot go into the PROXY header.
     #[strum(message = "denied by a rule of the listener")]
     #[strum(props(remedy = "Check the rule that `error` in the log names."))]
     Denied,

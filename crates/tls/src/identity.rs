@@ -10,7 +10,7 @@ use super::settings::ServerSettings;
 use super::tickets::SessionTickets;
 use rustls::ServerConfig;
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::server_configs::{ServerConfigs, limit_records};
@@ -32,6 +32,8 @@ pub struct ServedName {
     pub name: Option<String>,
     /// What the clients that send such a name are verified against.
     pub ca: NameCa,
+    /// The file of those CAs.
+    pub ca_file: Option<PathBuf>,
 }
 
 /// The client CAs of a server name.
@@ -45,13 +47,29 @@ pub enum NameCa {
     Own(usize),
 }
 
+impl NameCa {
+    /// The number of the certificate's own CAs, if it has any.
+    pub const fn tenant(self) -> Option<usize> {
+        match self {
+            Self::Own(number) => Some(number),
+            Self::Absent | Self::OfListener => None,
+        }
+    }
+}
+
+/// The file of client CAs that a handshake verifies its client against.
+#[derive(Clone, Debug)]
+pub struct ClientCaFile(pub(crate) Arc<PathBuf>);
+
 /// The configuration for clients that are verified alike.
 #[derive(Debug)]
-struct ClientProfile {
+pub(super) struct ClientProfile {
     /// The file of its own client CAs, if any.
     ca: Option<Box<Path>>,
+    /// That file, or else the listener's.
+    pub(super) ca_file: Option<ClientCaFile>,
     tickets: SessionTickets,
-    configs: ServerConfigs,
+    pub(super) configs: ServerConfigs,
 }
 
 impl TlsIdentity {
@@ -85,8 +103,10 @@ impl TlsIdentity {
             let earlier = before.and_then(|before| before.profile_of(own.as_deref()));
             let earlier = earlier.map(|profile| &profile.tickets);
             let tickets = SessionTickets::bound_to(trust, &settings.tickets, earlier);
+            let ca_file = own.as_deref().or(settings.clients.ca.as_deref());
             ClientProfile {
                 ca: own.clone(),
+                ca_file: ca_file.map(|file| ClientCaFile(Arc::new(file.to_owned()))),
                 configs: configs(settings, &policy, &certificates, trust, &tickets),
                 tickets,
             }
@@ -98,15 +118,35 @@ impl TlsIdentity {
         self.profiles.iter().find(|profile| profile.ca.as_deref() == ca)
     }
 
-    /// The configuration for a client that sends this server name.
-    pub(super) fn configs(&self, server_name: Option<&str>) -> &ServerConfigs {
-        let first = self.default_profile();
+    /// The configuration for a client that sends this server name. `tenant_cas`: the owners of the
+    /// pool to which the name leads. If a wildcard of theirs covers the name, their CA applies even
+    /// though another certificate has the exact name, or its renewal would lock their devices out.
+    pub(super) fn profile(
+        &self,
+        server_name: Option<&str>,
+        tenant_cas: &[PathBuf],
+    ) -> &ClientProfile {
         if self.profiles.len() == 1 {
-            return &first.configs;
+            return self.default_profile();
         }
+        let is_of_tenant = |profile: &&ClientProfile| {
+            profile.ca_file.as_ref().is_some_and(|file| tenant_cas.contains(&file.0))
+        };
+        let usual = self.profile_of_certificate(server_name);
+        if tenant_cas.is_empty() || is_of_tenant(&usual) {
+            return usual;
+        }
+        let parent = server_name.and_then(|name| name.split_once('.'));
+        let wildcard = parent.map(|(_, parent)| format!("*.{parent}"));
+        let wildcard = wildcard.filter(|name| self.certificates.covers(name));
+        let of_wildcard = wildcard.map(|name| self.profile_of_certificate(Some(&name)));
+        of_wildcard.filter(is_of_tenant).unwrap_or(usual)
+    }
+
+    fn profile_of_certificate(&self, server_name: Option<&str>) -> &ClientProfile {
         let pair = &self.certificates.for_name(server_name)[0];
         let profile = self.profile_of(pair.settings.client_ca.as_deref());
-        &profile.unwrap_or(first).configs
+        profile.unwrap_or_else(|| self.default_profile())
     }
 
     /// Whether rules may choose a pool by this server name. Where the name selects the client CA,
@@ -140,7 +180,8 @@ impl TlsIdentity {
                 _ if of_listener.authorities.is_empty() => NameCa::Absent,
                 _ => NameCa::OfListener,
             };
-            ServedName { name, ca }
+            let ca_file = self.profile_of_certificate(name.as_deref()).ca_file.as_ref();
+            ServedName { name, ca, ca_file: ca_file.map(|file| file.0.to_path_buf()) }
         });
         served.collect()
     }

@@ -5,7 +5,7 @@
 //! `clients`, `tickets` and `policy`. `files` finds, reads and checks the files for it.
 //! `session_value` decides which sessions may resume. `upstream` is TLS towards brokers. Both sides
 //! verify certificates against `anchors`, however a `distinguished_name` is encoded. `profile`
-//! reads what a certificate may be used for.
+//! reads what a certificate may be used for. `tenants` decides who may use a reserved pool.
 
 // Exceptions use `expect`, which warns when they are no longer needed.
 #![warn(clippy::allow_attributes)]
@@ -44,6 +44,7 @@ mod settings;
 mod state_tests;
 mod store;
 mod subject;
+mod tenants;
 #[cfg(test)]
 mod testing;
 mod tickets;
@@ -58,7 +59,7 @@ pub use files::crl_file::ParsedCrls;
 pub use files::report::{TlsFinding, TlsReport};
 #[cfg(feature = "fuzzing")]
 pub use fuzzing::client_verifier;
-pub use identity::{NameCa, ServedName};
+pub use identity::{ClientCaFile, NameCa, ServedName};
 pub use policy::{GROUPS, ciphers};
 pub use refused::with_refused_certificate;
 pub use settings::{
@@ -66,10 +67,11 @@ pub use settings::{
     PairSettings, ServerSettings, TicketKeys,
 };
 pub use store::{
-    IdentityRenewal, IdentitySummary, PreparedIdentity, Store, TlsCollector, check_listener,
-    check_outbound,
+    BegunHandshake, IdentityRenewal, IdentitySummary, PreparedIdentity, Store, TlsCollector,
+    check_listener, check_outbound,
 };
 pub use subject::subject;
+pub use tenants::TenantCas;
 pub use tickets::{inherit_local_secret, local_secret};
 pub use tidegate_wire::tls::info::TlsFacts;
 pub use tidegate_wire::tls::server_configs::AlpnMismatch;

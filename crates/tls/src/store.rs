@@ -5,15 +5,15 @@ use super::clients::ClientVerification;
 use super::clients::revocability::CasWithoutList;
 use super::files::report::{TlsFinding, TlsReport};
 use super::files::{FileDigests, TlsFiles, validity};
-use super::identity::{ServedName, TlsIdentity};
+use super::identity::{ClientCaFile, ServedName, TlsIdentity};
 use super::settings::{ServerSettings, TicketKeys};
 use super::upstream::{OutboundSettings, OutboundTls};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{ServerConfig, SignatureAlgorithm};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{
     AtomicBool, AtomicUsize,
     Ordering::{Acquire, Relaxed, Release},
@@ -83,6 +83,17 @@ impl IdentityRenewal {
         self.prepared.is_some()
             && !keys.any(|key| key.ends_with("client_ca") || key.starts_with("crl"))
     }
+}
+
+/// A handshake that has the client's first bytes.
+#[derive(Debug)]
+pub struct BegunHandshake {
+    /// The connection.
+    pub tls: TlsState,
+    /// The server name that the client has sent.
+    pub server_name: Option<Box<str>>,
+    /// The CAs that will verify the client, whatever is renewed meanwhile.
+    pub ca_file: Option<ClientCaFile>,
 }
 
 impl Store {
@@ -292,14 +303,37 @@ impl Store {
         self.mistake_count.load(Relaxed)
     }
 
-    /// Begins a handshake with the bytes in `wire`, which decode to `hello`. Also returns the
-    /// server name of the client.
-    pub fn begin(
+    /// Begins a handshake with the bytes in `wire`, which decode to `hello`. `tenant_cas`: the
+    /// owners of the reserved pool to which the client's server name leads.
+    pub fn accept(
+        &self,
+        wire: Vec<u8>,
+        hello: Option<&ClientHello>,
+        tenant_cas: &[PathBuf],
+    ) -> Result<BegunHandshake, TlsError> {
+        let identity = self.current.load();
+        let profile = identity.profile(hello.and_then(ClientHello::name), tenant_cas);
+        let (tls, server_name) = profile.configs.begin(wire, hello)?;
+        Ok(BegunHandshake { tls, server_name, ca_file: profile.ca_file.clone() })
+    }
+
+    /// [`Self::accept`] without tenants: the connection, and the client's server name.
+    #[cfg(test)]
+    pub(crate) fn begin(
         &self,
         wire: Vec<u8>,
         hello: Option<&ClientHello>,
     ) -> Result<(TlsState, Option<Box<str>>), TlsError> {
-        self.current.load().configs(hello.and_then(ClientHello::name)).begin(wire, hello)
+        self.accept(wire, hello, &[]).map(|begun| (begun.tls, begun.server_name))
+    }
+
+    /// Whether a handshake would accept this chain now, under a certificate's own `client_ca`.
+    pub(crate) fn verifies(&self, client_ca: &Path, chain: &[CertificateDer<'_>]) -> bool {
+        let identity = self.current.load();
+        let trust = identity.clients.trust(Some(client_ca));
+        trust.zip(chain.split_first()).is_some_and(|(trust, (leaf, intermediates))| {
+            trust.verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
+        })
     }
 
     /// Whether rules may choose a pool by the server name of a handshake.
@@ -321,7 +355,7 @@ impl Store {
 
     /// The configuration for the next client that sends no server name.
     pub fn server_config(&self) -> Arc<ServerConfig> {
-        Arc::clone(self.current.load().configs(None).general())
+        Arc::clone(self.current.load().profile(None, &[]).configs.general())
     }
 }
 

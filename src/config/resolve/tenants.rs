@@ -1,12 +1,68 @@
-//! Checks a listener whose certificates have client CAs of their own, so that the server name
-//! decides which clients need a certificate.
+//! Finds the pools that rules reserve for tenants, and checks the listeners against them. A tenant
+//! is a client CA that only some certificates of a listener have.
+//!
+//! The relay keeps strangers out of a reserved pool, connection by connection. So what a renewed
+//! certificate can cause is only a warning here: it must not fail the next reload or start.
 
 use super::ListenerSettings;
+use super::tls::verifies_clients;
 use crate::config::context::ConfigContext;
-use crate::config::settings::Config;
+use crate::config::settings::{Config, ReservedPools, TenantCa};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use tidegate_tier::rules::reach::{NameGroup, Reach};
-use tidegate_tls::{ClientAuth, NameCa};
+use tidegate_tier::rules::reservations::{NamesWithTenant, reservations, selected_by_name};
+use tidegate_tls::{NameCa, ServedName};
+
+/// The names of a listener's certificates. Empty unless some have client CAs of their own.
+struct ListenerNames<'a> {
+    served: &'a [ServedName],
+    all_names: BTreeSet<&'a str>,
+}
+
+impl<'a> ListenerNames<'a> {
+    /// `path`: the key path of the listener.
+    fn new(of_tables: &'a BTreeMap<String, Vec<ServedName>>, path: &str) -> Self {
+        let served = of_tables.get(&format!("{path}.tls")).map_or(&[][..], Vec::as_slice);
+        Self { served, all_names: served.iter().filter_map(|one| one.name.as_deref()).collect() }
+    }
+
+    /// In the order of `served`.
+    fn groups(&self) -> Vec<NamesWithTenant<'_>> {
+        let groups = self.served.iter().map(|one| {
+            let has_ca = one.ca != NameCa::Absent;
+            let name = one.name.as_deref();
+            (one.ca.tenant(), NameGroup { name, all_names: &self.all_names, has_ca })
+        });
+        groups.collect()
+    }
+}
+
+/// The reserved pools of all listeners, which come with their key paths.
+pub(super) fn reserve(
+    context: &ConfigContext<'_>,
+    listeners: &[(String, ListenerSettings)],
+) -> ReservedPools {
+    let served = context.served_names.borrow();
+    let mut reserved = ReservedPools::new();
+    for (path, listener) in listeners.iter().filter(|(_, one)| !one.is_client_auth_optional()) {
+        let names = ListenerNames::new(&served, path);
+        for (pool, owners) in reservations(&listener.rules, &listener.pool, &names.groups()) {
+            if owners.is_empty() {
+                let message = format_args!(
+                    "the patterns for pool {pool} match the names of several tenants, so it is reserved for none of them; give each \
+                     tenant an sni pattern that matches no other tenant's names, also if they are to share the pool"
+                );
+                context.lockout_at(&format!("{path}.rules"), message);
+            }
+            let is_owner = |one: &&ServedName| one.ca.tenant().is_some_and(|n| owners.contains(&n));
+            let files = names.served.iter().filter(is_owner).filter_map(|one| one.ca_file.clone());
+            let cas = files.map(|file| TenantCa { listener: listener.name.clone(), file });
+            reserved.entry(pool.to_owned()).or_default().extend(cas);
+        }
+    }
+    reserved
+}
 
 /// `path`: the key path of the listener.
 pub(super) fn check(
@@ -16,164 +72,181 @@ pub(super) fn check(
     listener: &ListenerSettings,
 ) {
     let served = context.served_names.borrow();
-    let Some(served) = served.get(&format!("{path}.tls")).filter(|names| !names.is_empty()) else {
+    let names = ListenerNames::new(&served, path);
+    let check = TenantCheck { context, config, path, listener };
+    let groups = names.groups();
+    if !groups.is_empty() {
+        check.uncovered_patterns(&groups);
+    }
+    if listener.is_client_auth_optional() {
         return;
-    };
-    let all_names = served.iter().filter_map(|one| one.name.as_deref()).collect();
-    let groups = served.iter().map(|one| {
-        let has_ca = one.ca != NameCa::Absent;
-        (one.ca, NameGroup { name: one.name.as_deref(), all_names: &all_names, has_ca })
-    });
-    let groups: Vec<_> = groups.collect();
-    uncovered_patterns(context, path, listener, &groups);
-    if listener.tls.as_ref().is_some_and(|tls| tls.clients.auth == ClientAuth::Required) {
-        open_pools(context, config, path, listener, &groups);
-        pools_of_other_tenants(context, config, path, listener, &groups);
+    }
+    if groups.is_empty() {
+        check.refused_listener();
+    } else {
+        check.refused_names(names.served, &groups);
+        check.open_pools(&groups);
     }
 }
 
-/// Reports the patterns that match no name of a certificate, and so no client.
-fn uncovered_patterns(
-    context: &ConfigContext<'_>,
-    path: &str,
-    listener: &ListenerSettings,
-    groups: &[(NameCa, NameGroup<'_>)],
-) {
-    for (index, rule) in listener.rules.iter().enumerate() {
-        let patterns = rule.sni.iter();
-        for pattern in patterns.filter(|one| !groups.iter().any(|(_, group)| group.overlaps(one))) {
-            let message = format!(
-                "\"{}\" matches no client: where certificates have their own client_ca, a rule matches only names that a certificate of \
-                 the listener covers; add a certificate for that name, or remove the pattern",
-                pattern.as_str()
-            );
-            let key = format!("{path}.rules[{index}].sni");
-            // A balancer in front that has terminated TLS sends names of its own certificates.
-            if listener.relay.accept_proxy.is_empty() {
-                context.lockout_at(&key, message);
-            } else {
-                context.warning_at(&key, format_args!("unless a balancer ends TLS, {message}"));
-            }
-        }
-    }
-}
-
-/// Reports the pools that clients reach under a certificate's own CA, and without it by another
-/// name. Clients of several CAs may share the listener's own pool.
-fn open_pools(
-    context: &ConfigContext<'_>,
-    config: &Config,
-    path: &str,
-    listener: &ListenerSettings,
-    groups: &[(NameCa, NameGroup<'_>)],
-) {
-    let mut guarded = BTreeSet::new();
-    let mut of_tenants = BTreeSet::new();
-    let mut others = BTreeMap::new();
-    for (ca, group) in groups {
-        let reach = group.reach(&listener.rules);
-        if matches!(ca, NameCa::Own(_)) {
-            let rest = reach.has_rest.then_some(listener.pool.as_str());
-            // Rules may list the names in use below a wildcard. The others are of no device.
-            let is_wildcard = group.name.is_some_and(|name| name.starts_with('*'));
-            guarded.extend(rest.filter(|_| !is_wildcard || reach.named.is_empty()));
-            guarded.extend(reach.pools);
-            of_tenants.extend(reach.named.into_iter().filter(|pool| *pool != listener.pool));
-        } else {
-            let pools = all_pools(config, listener, &reach);
-            others.extend(pools.into_iter().map(|pool| (pool, (*ca, group.name))));
-        }
-    }
-    for (pool, (ca, name)) in others {
-        let way = way(name, pool);
-        if ca == NameCa::Absent && guarded.contains(pool) {
-            let message = format_args!(
-                "missing, so {way} without a certificate, while other names need one for it; write client_ca, give those names a pool of \
-                 their own by a rule with sni, or write client_auth = \"optional\""
-            );
-            context.mistake_at(&format!("{path}.tls.client_ca"), message);
-        } else if of_tenants.contains(pool) {
-            let message = format_args!(
-                "{way} under the listener's client_ca, although a rule gives that pool to names with a CA of their own; narrow the rules \
-                 or the fallback that lead there, or give these clients another pool"
-            );
-            context.mistake_at(&format!("{path}.rules"), message);
-        }
-    }
-}
-
-/// Reports the pools that a rule gives to the names of one tenant, and that the clients of another
-/// tenant's CA reach, too. Tenants share a pool on purpose if each has a pattern of its own for it.
-fn pools_of_other_tenants(
-    context: &ConfigContext<'_>,
-    config: &Config,
-    path: &str,
-    listener: &ListenerSettings,
-    groups: &[(NameCa, NameGroup<'_>)],
-) {
-    let mut tenants = Vec::new();
-    let mut owners: BTreeMap<&str, BTreeSet<NameCa>> = BTreeMap::new();
-    for (ca, group) in groups.iter().filter(|(ca, _)| matches!(ca, NameCa::Own(_))) {
-        let reach = group.reach(&listener.rules);
-        for pool in reach.named.iter().filter(|pool| **pool != listener.pool) {
-            owners.entry(pool).or_default().insert(*ca);
-        }
-        tenants.push((*ca, group.name, reach));
-    }
-    let invited = pools_by_own_pattern(listener, groups);
-    let mut intruders = BTreeMap::new();
-    for (ca, name, reach) in tenants {
-        for pool in all_pools(config, listener, &reach) {
-            let has_other_owner =
-                owners.get(pool).is_some_and(|all| all.iter().any(|one| *one != ca));
-            if has_other_owner && !invited.contains(&(pool, ca)) {
-                intruders.insert(pool, name);
-            }
-        }
-    }
-    for (pool, name) in intruders {
-        let message = format!(
-            "{}, although a rule gives that pool to names with another client_ca; narrow the rules or the fallback that lead there, \
-             or, to share the pool, give it an sni pattern for each tenant that matches no other tenant's names",
-            way(name, pool)
-        );
-        context.mistake_at(&format!("{path}.rules"), message);
-    }
-}
-
-/// The pool of each pattern that matches the names of only one CA, with that CA.
-fn pools_by_own_pattern<'l>(
-    listener: &'l ListenerSettings,
-    groups: &[(NameCa, NameGroup<'_>)],
-) -> BTreeSet<(&'l str, NameCa)> {
-    let mut found = BTreeSet::new();
-    for rule in &listener.rules {
-        for pattern in &rule.sni {
-            let matched = groups.iter().filter(|(_, group)| group.overlaps(pattern));
-            let mut cas = matched.map(|(ca, _)| *ca);
-            let only = cas.next().filter(|first| cas.all(|other| other == *first));
-            found.extend(only.map(|ca| (rule.pool.as_str(), ca)));
-        }
-    }
-    found
-}
-
-/// The pools that clients reach by rules or as the rest, and the fallbacks of those.
-fn all_pools<'a>(
+/// The checks of one listener.
+struct TenantCheck<'a> {
+    context: &'a ConfigContext<'a>,
     config: &'a Config,
+    path: &'a str,
     listener: &'a ListenerSettings,
-    reach: &Reach<'a>,
-) -> Vec<&'a str> {
-    let rest = reach.has_rest.then_some(listener.pool.as_str());
-    let pools = reach.pools.iter().copied().chain(rest);
-    // A circle of fallbacks is a mistake of its own.
-    pools.flat_map(|pool| config.with_fallbacks(pool).take(config.pools.len())).collect()
 }
 
-fn way(name: Option<&str>, pool: &str) -> String {
-    let name = name.map_or_else(
-        || "no server name".to_owned(),
-        |name| format!("the server name {}", name.escape_debug()),
-    );
-    format!("clients that send {name} reach pool {pool}")
+impl<'a> TenantCheck<'a> {
+    /// Reports the patterns that match no name of a certificate, and so no client.
+    fn uncovered_patterns(&self, groups: &[NamesWithTenant<'_>]) {
+        for (index, rule) in self.listener.rules.iter().enumerate() {
+            let patterns = rule.sni.iter();
+            for pattern in patterns.filter(|one| !groups.iter().any(|(_, it)| it.overlaps(one))) {
+                let message = format!(
+                    "\"{}\" matches no client: where certificates have their own client_ca, a rule matches only names that a certificate of \
+                     the listener covers; add a certificate for that name, or remove the pattern",
+                    pattern.as_str()
+                );
+                let key = format!("{}.rules[{index}].sni", self.path);
+                // A balancer in front that has terminated TLS sends names of its own certificates.
+                if self.listener.relay.accept_proxy.is_empty() {
+                    self.context.lockout_at(&key, message);
+                } else {
+                    let message = format_args!("unless a balancer ends TLS, {message}");
+                    self.context.warning_at(&key, message);
+                }
+            }
+        }
+    }
+
+    /// Reports the reserved pools to which a listener without tenants sends clients.
+    fn refused_listener(&self) {
+        let tls = self.listener.tls.as_ref().filter(|tls| verifies_clients(Some(tls)));
+        let ca_file = tls.and_then(|tls| tls.clients.ca.as_deref());
+        let pools = self.listener.pools();
+        let closed: BTreeSet<_> = pools.filter_map(|pool| self.closed_to(ca_file, pool)).collect();
+        for pool in closed {
+            let reservation = self.reservation(pool);
+            if tls.is_some() {
+                let message = format_args!(
+                    "{reservation}, so the clients of this listener's other CAs are refused there"
+                );
+                self.context.warning_at(self.path, message);
+            } else {
+                let message = format_args!(
+                    "{reservation}, and this listener sends clients there without a certificate, which are all refused; give it the \
+                     tenant's client_ca, or give these clients another pool, which may have the same brokers"
+                );
+                self.context.lockout_at(self.path, message);
+            }
+        }
+    }
+
+    /// Warns of the reserved pools to which server names of other certificates lead.
+    fn refused_names(&self, served: &[ServedName], groups: &[NamesWithTenant<'a>]) {
+        let mut closed = BTreeMap::new();
+        for (one, (_, group)) in served.iter().zip(groups) {
+            for pool in self.chosen_pools(&group.reach(&self.listener.rules)) {
+                let pool = self.closed_to(one.ca_file.as_deref(), pool);
+                closed.extend(pool.map(|pool| (pool, group.name)));
+            }
+        }
+        for (pool, name) in closed {
+            let message = format_args!(
+                "{}, but {} are sent there, too, and are refused unless they are the tenant's; check the names of the certificates, the rules \
+                 and the fallbacks",
+                self.reservation(pool),
+                senders_of(name)
+            );
+            self.context.warning_at(&format!("{}.rules", self.path), message);
+        }
+    }
+
+    /// Reports the pools that no rule reserves, and that clients reach both under a tenant's CA and
+    /// without a certificate.
+    fn open_pools(&self, groups: &[NamesWithTenant<'a>]) {
+        let rules = &self.listener.rules;
+        let with_rule: BTreeSet<_> =
+            selected_by_name(rules, groups).into_values().flatten().collect();
+        let mut guarded = BTreeSet::new();
+        let mut of_spare_names = BTreeSet::new();
+        let mut open = BTreeMap::new();
+        for (tenant, group) in groups {
+            let mut reach = group.reach(rules);
+            match tenant {
+                // A renewal may add a name that none of the tenant's rules has.
+                Some(tenant) if reach.named.is_empty() && with_rule.contains(tenant) => {
+                    of_spare_names.extend(self.chosen_pools(&reach));
+                }
+                Some(_) => {
+                    // Rules may list the names in use below a wildcard. The others are of no device.
+                    let is_wildcard = group.name.is_some_and(|name| name.starts_with('*'));
+                    reach.has_rest &= !is_wildcard || reach.named.is_empty();
+                    guarded.extend(self.chosen_pools(&reach));
+                }
+                None if group.has_ca => {}
+                None => {
+                    for first in self.chosen_pools(&reach) {
+                        let pools = self.with_fallbacks(first);
+                        let pools = pools
+                            .take_while(|pool| !self.config.reserved_pools.contains_key(*pool));
+                        open.extend(pools.map(|pool| (pool, group.name)));
+                    }
+                }
+            }
+        }
+        for (pool, name) in open {
+            let key = format!("{}.tls.client_ca", self.path);
+            let message = format!(
+                "missing, so {} reach pool {pool} without a certificate, while other names need one for it; write client_ca, give those \
+                 names a pool of their own by a rule with sni, or write client_auth = \"optional\"",
+                senders_of(name)
+            );
+            if guarded.contains(pool) {
+                self.context.mistake_at(&key, message);
+            } else if of_spare_names.contains(pool) {
+                self.context.warning_at(&key, message);
+            }
+        }
+    }
+
+    /// The pools that clients reach by rules or as the rest, without their fallbacks.
+    fn chosen_pools(&self, reach: &Reach<'a>) -> Vec<&'a str> {
+        let rest = reach.has_rest.then_some(self.listener.pool.as_str());
+        reach.pools.iter().copied().chain(rest).collect()
+    }
+
+    fn with_fallbacks(&self, pool: &'a str) -> impl Iterator<Item = &'a str> {
+        // A circle of fallbacks is a mistake of its own.
+        self.config.with_fallbacks(pool).take(self.config.pools.len())
+    }
+
+    /// The first of a pool and its fallbacks that is reserved for other CAs than those of `ca_file`.
+    fn closed_to(&self, ca_file: Option<&Path>, pool: &'a str) -> Option<&'a str> {
+        let reserved = &self.config.reserved_pools;
+        if reserved.is_empty() {
+            return None;
+        }
+        self.with_fallbacks(pool).find(|pool| {
+            // A pool without owners has been reported.
+            let owners = reserved.get(*pool).filter(|owners| !owners.is_empty());
+            owners.is_some_and(|owners| owners.iter().all(|ca| Some(&*ca.file) != ca_file))
+        })
+    }
+
+    /// Says for whom a pool is reserved.
+    fn reservation(&self, pool: &str) -> String {
+        let owners = self.config.reserved_pools[pool].iter();
+        let files: BTreeSet<_> = owners.map(|ca| ca.file.display().to_string()).collect();
+        let files = Vec::from_iter(files).join(" and ");
+        format!("a rule reserves pool {pool} for the clients of {files}")
+    }
+}
+
+fn senders_of(name: Option<&str>) -> String {
+    name.map_or_else(
+        || "clients that send no server name".to_owned(),
+        |name| format!("clients that send the server name {}", name.escape_debug()),
+    )
 }

@@ -188,6 +188,7 @@ impl Reloader {
             pools: _,
             // Applied by `ListenerSet::commit`, as at the start.
             listeners: _,
+            reserved_pools: _,
             tls: _,
             bans: _,
             goodbye: _,

@@ -52,6 +52,12 @@ impl Settings {
         pools.chain(self.legacy_pool())
     }
 
+    /// Whether `tls.client_auth` is "optional". Such a listener reserves no pool for tenants, and
+    /// is bound by no reservation.
+    pub fn is_client_auth_optional(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.clients.auth == tidegate_tls::ClientAuth::Optional)
+    }
+
     /// `tls.legacy_pool`
     pub fn legacy_pool(&self) -> Option<&str> {
         self.tls.as_ref()?.legacy_pool.as_deref()

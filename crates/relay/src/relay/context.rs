@@ -7,11 +7,12 @@ use super::registry::ConnectionRegistry;
 use super::settings::{AccessLog, Settings};
 use super::worker_clock::WorkerClock;
 use crate::goodbye::Goodbyes;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tidegate_brokers::pool::{Pool, Zones};
 use tidegate_runtime::metrics::{ListenerTallies, RuleTallies};
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::rules::{ClientFacts, Rule};
+use tidegate_tier::rules::{ClientFacts, Rule, normalize_sni};
 use tidegate_tls as tls;
 use tidegate_wire::server_names::ServerNames;
 
@@ -53,6 +54,8 @@ pub struct ListenerContext {
     pub settings: Arc<Settings>,
     /// The pool that chooses the brokers.
     pub pool: Arc<Pool>,
+    /// Set if the pool is reserved for tenants: only the clients of these CAs may use it.
+    pub tenants: Option<Arc<tls::TenantCas>>,
     /// Terminate TLS with this identity.
     pub tls: Option<Arc<tls::Store>>,
     /// Pass TLS through: the client's server name selects one of these contexts. Without a match
@@ -84,7 +87,7 @@ pub struct ListenerContext {
     /// The worker's clock.
     pub clock: WorkerClock,
     /// How many steps of TLS handshakes the worker computes in one turn.
-    pub handshakes_max: usize,
+    pub handshakes_max: u32,
     /// Counts violations of clients.
     pub abuse_tracker: Arc<AbuseTracker>,
     /// Which connections are logged.
@@ -96,6 +99,19 @@ impl ListenerContext {
     pub(super) fn by_rules(&self, client: &ClientFacts<'_>) -> Option<&Arc<Self>> {
         let mut rules = self.rules.iter();
         rules.find(|(rule, _)| rule.matches(client)).map(|(_, context)| context)
+    }
+
+    /// The owners' CAs of the pool of the first rule for this server name, if that is reserved.
+    pub(super) fn tenant_cas_of(&self, server_name: Option<&str>) -> &[PathBuf] {
+        // Most listeners have no tenants, and need not match any pattern for this.
+        let has_tenants = self.rules.iter().any(|(_, context)| context.tenants.is_some());
+        let Some(name) = server_name.filter(|_| has_tenants).map(normalize_sni) else {
+            return &[];
+        };
+        let is_for_name = |rule: &Rule| rule.sni.iter().any(|one| one.matches(name.as_bytes()));
+        let first = self.rules.iter().find(|(rule, _)| is_for_name(rule));
+        let tenants = first.and_then(|(_, context)| context.tenants.as_deref());
+        tenants.map(tls::TenantCas::files).unwrap_or_default()
     }
 
     /// The context for a client that another process has joined to a broker.

@@ -187,6 +187,9 @@ pub struct WebSocketSettings {
     pub ping_interval: Option<Duration>,
     /// `trust_forwarded`
     pub forwarded: Option<ForwardedSettings>,
+    /// The `ws.headers` of all pools that the listener's clients can reach. The request is read
+    /// before a rule or a fallback chooses the pool.
+    pub headers_of_pools: Vec<String>,
 }
 
 /// `listeners.trust_forwarded`: HTTP balancers, and the header in which they report the client's
@@ -211,6 +214,7 @@ impl Default for WebSocketSettings {
             message_bytes_max: None,
             ping_interval: None,
             forwarded: None,
+            headers_of_pools: Vec::new(),
         }
     }
 }

@@ -11,6 +11,7 @@
 
 pub mod list;
 pub mod reach;
+pub mod reservations;
 
 use std::fmt;
 use std::net::SocketAddr;

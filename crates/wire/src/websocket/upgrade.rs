@@ -53,7 +53,7 @@ pub struct Upgrade {
     pub user_agent: Option<Box<str>>,
     /// Values of the header with the client's address, if [`KeptHeaders::forwarded`] is set.
     pub forwarded: Vec<String>,
-    /// Header lines for the broker.
+    /// The header lines of [`KeptHeaders::headers`]. A broker gets only [`Self::lines_named`].
     pub kept: String,
     accept: String,
 }
@@ -61,7 +61,7 @@ pub struct Upgrade {
 /// Optional headers to keep.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeptHeaders<'k> {
-    /// Names of headers to forward to the broker.
+    /// Names of the headers that any broker of the client may get, in lower case and each once.
     pub headers: &'k [String],
     /// Name of the header with the client's address.
     pub forwarded: Option<&'k str>,
@@ -192,6 +192,15 @@ pub fn read_request(
 }
 
 impl Upgrade {
+    /// The kept lines of the headers with these names, which are in lower case.
+    pub fn lines_named(&self, names: &[String]) -> String {
+        let lines = self.kept.split_inclusive("\r\n");
+        let is_named = |line: &&str| {
+            line.split_once(':').is_some_and(|(name, _)| names.iter().any(|one| one == name))
+        };
+        lines.filter(is_named).collect()
+    }
+
     /// The response that completes the WebSocket handshake.
     pub fn response(&self) -> Vec<u8> {
         let Self { accept, protocol, .. } = self;

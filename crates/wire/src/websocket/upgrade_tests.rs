@@ -223,6 +223,8 @@ fn only_the_configured_headers_are_kept() {
     };
     assert_eq!(upgrade.kept, "cookie: a=b\r\nhost: lb.example\r\n");
     assert_eq!(upgrade.forwarded, ["192.0.2.1", "10.0.0.1"]);
+    assert_eq!(upgrade.lines_named(&["host".into(), "cook".into()]), "host: lb.example\r\n");
+    assert_eq!(upgrade.lines_named(&[]), "");
 }
 
 #[test]

@@ -60,7 +60,7 @@ pub(crate) async fn join(
         peer,
         local,
         proxy_tlvs,
-        tls: tls.as_ref(),
+        tls: tls.as_deref(),
         upgrade: upgrade.as_deref(),
     };
     let searcher = SearchingClient {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tidegate_brokers::pool::{Affinity, Pool, ProxyProtocol, Settings as PoolSettings};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::health::served::CredentialsKey;
-use tidegate_tls::TlsFacts;
+use tidegate_tls::{ClientCaFile, TlsFacts};
 use tidegate_wire::mqtt::{Connect, Decoded, SubjectFields, Version, decode_connect};
 use tidegate_wire::proxy_protocol::{Tlvs, carries_name};
 use tidegate_wire::websocket::Upgrade;
@@ -26,8 +26,11 @@ pub(crate) struct PendingClient {
     pub(crate) pool: Arc<PoolSettings>,
     /// Extensions of the balancer's PROXY header, for the broker.
     pub(crate) proxy_tlvs: Box<[u8]>,
-    /// Set after the TLS handshake.
-    pub(crate) tls: Option<TlsFacts>,
+    /// Set after the TLS handshake. Boxed, because connections that have sent nothing yet would pay
+    /// for its size.
+    pub(crate) tls: Option<Box<TlsFacts>>,
+    /// The CAs against which the handshake verifies the client.
+    pub(crate) ca_file: Option<ClientCaFile>,
     /// The subject of the client's certificate, if `mqtt.rewrite` needs it.
     pub(crate) subject: Option<Box<SubjectFields>>,
     pub(crate) upgrade: Option<Box<Upgrade>>,
@@ -98,6 +101,7 @@ impl PendingClient {
             pool: guard.context.pool.settings(),
             proxy_tlvs: Box::default(),
             tls: None,
+            ca_file: None,
             subject: None,
             upgrade: None,
             connect_info: None,

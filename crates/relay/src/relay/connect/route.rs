@@ -1,12 +1,14 @@
 //! Selects the pool of a client: by the listener's rules, by the server name of TLS that is passed
-//! through, and its fallback while no endpoint of the pool accepts clients.
+//! through, and its fallback while no endpoint of the pool accepts clients. Also keeps strangers
+//! out of the pools that are reserved for tenants.
 
-use super::pending_client::PendingClient;
+use super::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::context::ListenerContext;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::guard::ConnectionGuard;
 use std::sync::Arc;
 use tidegate_runtime::close_reason::CloseReason;
+use tidegate_wire::mqtt::ConnackRefusal;
 
 /// Applies the rules. `false`: none matches.
 pub(crate) fn by_rules(
@@ -35,6 +37,31 @@ pub(crate) fn by_server_name(
     context.map_or(Ok(false), |context| switch_pool(context, client, guard))
 }
 
+/// Refuses a client whose pool is reserved for tenants to which it does not belong.
+pub(crate) fn check_reservation(
+    client: &PendingClient,
+    guard: &ConnectionGuard,
+) -> Result<(), JoinRefusal> {
+    if may_use(&guard.context, client) {
+        return Ok(());
+    }
+    let why =
+        "its pool is reserved for a tenant, and it has no certificate from that tenant's client_ca";
+    let reply = client.connect_info.as_ref().and_then(|connect_info| {
+        ConnackRefusal::NotAuthorized.connack(connect_info.version, connect_info.packet_bytes_max)
+    });
+    Err(JoinRefusal {
+        end: ConnectionEnd::with(CloseReason::Denied, why),
+        reply: reply.unwrap_or_default().to_vec(),
+    })
+}
+
+fn may_use(context: &ListenerContext, client: &PendingClient) -> bool {
+    context.tenants.as_ref().is_none_or(|tenants| {
+        client.stream.tls().is_some_and(|tls| tenants.admit(tls, client.ca_file.as_ref()))
+    })
+}
+
 /// Switches to the fallback of a pool that accepts no clients. `false`: the client stays, also if
 /// the fallback would not accept it.
 pub(crate) fn fall_back(
@@ -42,7 +69,8 @@ pub(crate) fn fall_back(
     guard: &mut ConnectionGuard,
 ) -> Result<bool, ConnectionEnd> {
     let takes_over = guard.context.pool.fallback().takes_over();
-    let next = guard.context.fallback.as_ref().filter(|_| takes_over).map(Arc::clone);
+    let next = guard.context.fallback.as_ref().filter(|next| takes_over && may_use(next, client));
+    let next = next.map(Arc::clone);
     next.map_or(Ok(false), |context| switch_pool(context, client, guard))
 }
 

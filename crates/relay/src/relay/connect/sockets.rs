@@ -459,11 +459,12 @@ impl SocketDialer<'_> {
         let name = self.context.pool.snapshot().borrow().name_of(endpoint);
         let target = self.upgrade.map_or(DEFAULT_PATH, |upgrade| &upgrade.target);
         let tlvs = Tlvs::parse(self.proxy_tlvs).unwrap_or_default();
+        let kept = self.upgrade.map(|upgrade| upgrade.lines_named(&upstream.headers));
         UpgradeRequest {
             target,
             path: upstream.path.as_deref(),
             protocol: self.upgrade.map_or("mqtt", |upgrade| upgrade.protocol),
-            kept: self.upgrade.map_or("", |upgrade| &upgrade.kept),
+            kept: kept.as_deref().unwrap_or_default(),
             host: endpoint.addr(),
             name: &name,
             client: Some(self.peer),

@@ -93,6 +93,7 @@ pub(crate) async fn read(
     {
         return Err(CloseReason::Revoked.into());
     }
+    route::check_reservation(client, guard)?;
     Ok(client.check_common_name()?)
 }
 

@@ -18,8 +18,8 @@ use tidegate_runtime::metrics::{Tally, tls_index};
 use tidegate_tier::rules::NameDoubt;
 use tidegate_tier::storm::NEWEST_FIRST_AFTER;
 use tidegate_tls::{
-    LEGACY_ADVICE, OpenedRecords, Store, TlsError, TlsFacts, TlsState, describe, subject,
-    with_refused_certificate,
+    BegunHandshake, LEGACY_ADVICE, OpenedRecords, Store, TlsError, TlsFacts, TlsState, describe,
+    subject, with_refused_certificate,
 };
 use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::mqtt::rewrite::TemplateField;
@@ -49,7 +49,10 @@ pub(super) async fn complete_handshake(
     let tls_failed = |error| tls_failed(error, hello.as_ref());
     // rustls changes the bytes, and so does an invalid server name.
     let original = guard.context.legacy.is_some().then(|| wire.clone());
-    let (mut tls, server_name) = store.begin(wire, hello.as_ref()).map_err(tls_failed)?;
+    let tenant_cas = guard.context.tenant_cas_of(hello.as_ref().and_then(ClientHello::name));
+    let BegunHandshake { mut tls, server_name, ca_file } =
+        store.accept(wire, hello.as_ref(), tenant_cas).map_err(tls_failed)?;
+    client.ca_file = ca_file;
     let mut opened = match (handshake::process(&mut tls, &mut client.leftover), &hello, original) {
         ((Err(error), output), Some(hello), Some(original))
             if is_about_hello(&error, &output) && !store.is_refusal_by_policy(hello, &error) =>
@@ -115,7 +118,7 @@ pub(super) async fn complete_handshake(
     if needs_subject && is_clients {
         client.subject = tls.certificate().map(|leaf| Box::new(subject(leaf)));
     }
-    client.tls = Some(facts);
+    client.tls = Some(Box::new(facts));
     client.stream.set_tls(Box::new(tls));
     Ok(Handshake::Complete)
 }
@@ -167,7 +170,7 @@ pub(super) async fn wait_for_turn(
             () = closed(&client.stream) => return Err(gone()),
         }
     }
-    if let Some(queued) = waker.queue_hello(context.handshakes_max) {
+    if let Some(queued) = waker.queue_hello(context.handshakes_max as usize) {
         let _counted = WaitingHello::count(&context.tallies.tls_waiting);
         tokio::select! {
             biased;

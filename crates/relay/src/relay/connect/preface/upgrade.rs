@@ -8,8 +8,6 @@ use crate::relay::guard::ConnectionGuard;
 use crate::relay::identity::NameField;
 use crate::relay::settings::{ForwardedSettings, WebSocketSettings};
 use std::io;
-use std::sync::Arc;
-use tidegate_brokers::pool::Transport;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::reject_other_protocols;
 use tidegate_wire::network::Network;
@@ -28,14 +26,10 @@ pub(super) async fn read(
     settings: &WebSocketSettings,
 ) -> Result<(), JoinRefusal> {
     let (mut bytes, length) = read_head(client, guard, settings).await?;
-    let pool = Arc::clone(&client.pool);
     let forwarded = settings.forwarded.as_ref();
     let forwarded = forwarded.filter(|trusted| is_from(&trusted.from, client));
     let keep = KeptHeaders {
-        headers: match &pool.transport {
-            Transport::Ws(upstream) => &upstream.headers,
-            Transport::Tcp => &[],
-        },
+        headers: &settings.headers_of_pools,
         forwarded: forwarded.map(|trusted| trusted.header.as_str()),
     };
     let upgrade = match read_request(&bytes[..length], &settings.rules, keep) {
