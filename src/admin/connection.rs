@@ -77,6 +77,9 @@ impl AdminConnection {
                 .max_header_size(limits.header_bytes_max)
                 .max_buf_size(2 * limits.header_bytes_max.max(8 * 1024))
                 .header_read_timeout(None)
+                // socat and `nc -N` end their sending after the request (RFC 9112 §9.6). A client
+                // that has left looks the same, so its request ends only at its deadline.
+                .half_close(true)
                 .serve_connection(io, service)
         );
         let mut shutdown = pin!(self.cancel.cancelled());

@@ -106,16 +106,18 @@ fn refuse_reader(settings: &AdminSettings, user: impl Fn() -> PeerUser) -> ApiRe
         set(&mut reply, header::WWW_AUTHENTICATE, "Bearer");
         return reply;
     }
+    let tokens = "set admin.token_file and admin.write_token_file (docs/api.md#access)";
     let remedy = match user() {
-        PeerUser::Unknown => {
-            "it cannot find the user of this connection; let it use netlink (AF_NETLINK in RestrictAddressFamilies of its systemd unit)"
+        PeerUser::Unknown => format!(
+            "it cannot find the user of this connection, not even root; {tokens}. The lookup needs the kernel's sock_diag, which some \
+             containers lack, and AF_NETLINK in RestrictAddressFamilies of a systemd unit"
+        ),
+        PeerUser::Operator | PeerUser::Other => {
+            format!("you are another user; run the command with sudo, or {tokens}")
         }
-        PeerUser::Operator | PeerUser::Other => "you are another user; run the command with sudo",
     };
-    let error = format!(
-        "without a token, this instance serves only root and its own user, and {remedy}, or set admin.token_file and \
-         admin.write_token_file (docs/api.md#access)"
-    );
+    let error =
+        format!("without a token, this instance serves only root and its own user, and {remedy}");
     failure(StatusCode::FORBIDDEN, &error, &[])
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Long enough for a test on a busy machine to send its request after it has connected.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[test]
 fn bodies_are_read_up_to_their_limit() {
@@ -21,6 +21,18 @@ fn bodies_are_read_up_to_their_limit() {
     stream.write_all(&vec![b'x'; 65_537]).unwrap();
     assert_eq!(read_response(&mut stream).status, 413);
     assert_eq!(server.backend.drained.lock().unwrap().len(), 2);
+}
+
+#[test]
+fn a_client_that_has_ended_its_sending_gets_its_response_and_is_then_closed() {
+    let server = start_server(None, |_| {});
+    for (path, version) in [("/readyz", "1.0"), ("/metrics", "1.1"), ("/api/v1/clients", "1.1")] {
+        let mut stream = server.connect();
+        write!(stream, "GET {path} HTTP/{version}\r\nHost: lb-1\r\n\r\n").unwrap();
+        stream.shutdown(std::net::Shutdown::Write).unwrap();
+        assert_eq!(read_response(&mut stream).status, 200, "{path}");
+        assert!(is_closed(&mut stream), "{path}");
+    }
 }
 
 #[test]

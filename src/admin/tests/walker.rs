@@ -1,6 +1,7 @@
 //! What waits for a walk over all connections, and what does not. The fake backend holds a walk for
 //! as long as a test needs.
 
+use super::limits::REQUEST_TIMEOUT;
 use super::*;
 use crate::admin::members::respond;
 use futures_util::FutureExt as _;
@@ -94,7 +95,7 @@ async fn a_panic_fails_only_its_own_request() {
 
 #[test]
 fn an_order_is_completed_although_its_requester_has_left() {
-    let server = start_server(None, |_| {});
+    let server = start_server(None, |limits| limits.request_timeout = REQUEST_TIMEOUT);
     let gate = server.backend.gate.lock().unwrap();
     let _busy = server.queue("clients");
     server.wait_for("clients");

@@ -184,11 +184,7 @@ pub(crate) fn readiness_table(readiness: &ReadinessView) -> String {
     labelled(&[
         ("phase", phase(&readiness.phase, readiness.ready)),
         ("ready", yes_no(readiness.ready)),
-        (
-            "more",
-            "with the token of the admin API (--token-file), or with sudo if it has none"
-                .to_owned(),
-        ),
+        ("more", "with the token of the admin API (--token-file); if it has none, see what `tidegate pools` advises".to_owned()),
     ])
 }
 

@@ -109,6 +109,7 @@ impl BrokerVerifier {
     }
 }
 
+/// The commands verify the admin API in the same way, so the words fit any server.
 fn describe(error: Error) -> Error {
     let Error::InvalidCertificate(CertificateError::Other(other)) = &error else {
         return error;
@@ -118,10 +119,10 @@ fn describe(error: Error) -> Error {
     }
     let explanation = match other.0.downcast_ref() {
         Some(webpki::Error::CaUsedAsEndEntity) => {
-            "the broker's certificate is a CA's (basicConstraints CA:TRUE); put it into `ca` itself, or sign one without"
+            "the server's certificate is a CA's (basicConstraints CA:TRUE); put it into the CA file itself, or sign one without"
         }
         Some(webpki::Error::UnsupportedCertVersion) => {
-            "the broker's certificate is X.509 v1, which says no names of hosts; put it into `ca` itself, or sign one with a subjectAltName \
+            "the server's certificate is X.509 v1, which says no names of hosts; put it into the CA file itself, or sign one with a subjectAltName \
              (openssl x509 -req -extfile)"
         }
         _ => return error,

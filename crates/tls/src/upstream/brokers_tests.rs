@@ -95,7 +95,7 @@ fn a_broker_whose_own_certificate_is_in_ca_is_verified_by_name_and_date() {
         (&known, "other.test", IN_2027, "not valid for name"),
         (&known, "broker.test", 1_700_000_000, "not valid yet"),
         (&known, "broker.test", 2_900_000_000, "expired"),
-        (&unknown, "broker.test", IN_2027, "put it into `ca` itself"),
+        (&unknown, "broker.test", IN_2027, "put it into the CA file itself"),
     ] {
         let error = verify(&verifier, certificate.der(), name, now).unwrap_err();
         assert!(error.contains(expected), "{error}");
