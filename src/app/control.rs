@@ -159,6 +159,7 @@ impl Control {
         let (files, loads) = FileWatchHandle::new();
         let drift = ConfigDrift::register(&self.metrics);
         let channels = ConfigChannels { active, drift, reloads, files };
+        channels.files.register(&self.metrics, &self.listeners.active, channels.active.subscribe());
         self.start_watches(&assembly, &channels, &tasks);
         let api =
             self.start_api(assembly.backend(&tier, &closer), store_state, &channels, &tasks)?;

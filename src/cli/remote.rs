@@ -390,7 +390,7 @@ mod tests {
         ] {
             std::fs::write(&token, content).unwrap();
             let of_instance =
-                crate::config::load(&config).ok().and_then(|config| config.admin.token);
+                crate::config::load(&config).unwrap().admin.token.filter(|it| !it.is_withdrawn());
             let of_command = read_token(&token, "--token-file").ok();
             assert_eq!(of_instance.as_ref().map(|token| token.secret.expose()), expected);
             assert_eq!(of_command.as_ref().map(Secret::expose), expected, "{content:?}");

@@ -153,6 +153,18 @@ impl<'a> ConfigContext<'a> {
         self.diagnostics.borrow().mistakes.len()
     }
 
+    /// Runs `read`, and records its mistakes as warnings that end with `consequence`.
+    pub(super) fn tolerate<T>(&self, consequence: &str, read: impl FnOnce() -> T) -> T {
+        let before = self.mistake_count();
+        let result = read();
+        let mut diagnostics = self.diagnostics.borrow_mut();
+        for mut mistake in diagnostics.mistakes.split_off(before) {
+            mistake.message = format!("{}; {consequence}", mistake.message);
+            diagnostics.warnings.push(mistake);
+        }
+        result
+    }
+
     /// Records a mistake of a key, on its line, or on the line of the nearest table around it that
     /// is in the file.
     pub(super) fn mistake_at(&self, path: &str, message: impl fmt::Display) {

@@ -147,6 +147,12 @@ pub(super) fn private_file(value: &ConfigValue<'_>) -> Option<PathBuf> {
     Some(path)
 }
 
+/// The path of a secret's file, which need not exist.
+pub(super) fn secret_path(value: &ConfigValue<'_>) -> Option<PathBuf> {
+    value.set_secrecy(Secrecy::File);
+    value.file_path(A_FILE)
+}
+
 /// The path and the content of a text file with secrets in it.
 pub(super) fn secret_text(value: &ConfigValue<'_>) -> Option<(PathBuf, String)> {
     value.set_secrecy(Secrecy::File);

@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn a_missing_file_or_variable_is_named_where_it_cannot_be_the_secret() {
         for (path, value, expected) in [
-            ("admin.token_file", "'read.token'", "cannot read read.token"),
+            ("pools.NAME.load.token_file", "'read.token'", "cannot read read.token"),
             ("pools.NAME.health.password", "'${PROBE}'", "PROBE is not set"),
             ("pools.NAME.health.headers", "{ a = 'Basic ${KEY}' }", "KEY is not set"),
         ] {
@@ -225,6 +225,15 @@ mod tests {
             assert_eq!(changed_queries(&plain, &old), []);
             assert_eq!(changed_queries(&old, &old), []);
             assert_eq!(changed_queries(&old, &new)[0].key, format!("pools.p.{key}"));
+        }
+    }
+
+    #[test]
+    fn a_token_in_place_of_its_file_is_withdrawn_and_not_shown() {
+        for key in ["token_file", "write_token_file"] {
+            let loaded = load(&format!("admin.{key} = 'Zq4711'")).unwrap();
+            let shown = format!("{:?} {}", loaded.warnings, loaded.config.redacted_json());
+            assert!(shown.contains("the token is withdrawn") && !shown.contains(MARK), "{shown}");
         }
     }
 

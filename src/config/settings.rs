@@ -160,6 +160,22 @@ impl AdminSettings {
     pub const fn scheme(&self) -> &'static str {
         if self.tls.is_some() { "https://" } else { "http://" }
     }
+
+    /// These settings, with the tokens `in_force` where the same file has none now. That file may
+    /// be in the middle of its replacement, and the watch on it withdraws the token otherwise.
+    pub(crate) fn keeping_tokens(mut self, in_force: &Self) -> Self {
+        for (new, old) in
+            [(&mut self.token, &in_force.token), (&mut self.write_token, &in_force.write_token)]
+        {
+            if let (Some(new), Some(old)) = (new, old)
+                && new.is_withdrawn()
+                && new.file == old.file
+            {
+                new.secret = old.secret.clone();
+            }
+        }
+        self
+    }
 }
 
 /// A token of the admin API.
@@ -167,12 +183,12 @@ impl AdminSettings {
 pub struct AdminToken {
     /// The token's file, which is read again when it changes.
     pub file: PathBuf,
-    /// The token. It is empty while its file is missing or empty.
+    /// The token. It is empty while it is withdrawn.
     pub secret: Secret,
 }
 
 impl AdminToken {
-    /// Whether the token matches nothing, because its file is gone.
+    /// Whether the token matches nothing, because its file has no usable one.
     pub fn is_withdrawn(&self) -> bool {
         self.secret.expose().is_empty()
     }

@@ -108,7 +108,7 @@ impl ChangeLoop {
         let Self { listeners, admin, requests, reloader, upgrader } = self;
         let mut accepts = true;
         loop {
-            // A reload or a failed upgrade may have started another server.
+            // A failed upgrade may have started another server.
             reloader.files.admin = admin.handle.shared_settings();
             let request = tokio::select! {
                 () = signals.hangup() => None,

@@ -266,12 +266,6 @@ impl ListenerSet {
         let active = ActiveListeners::default();
         let accepting = Arc::clone(&active);
         metrics.collector(Box::new(LiveCollector(move || {
-            let stores = accepting.load();
-            let stores = stores.iter().filter_map(|open| open.store.clone());
-            tls::TlsCollector(stores.collect())
-        })));
-        let accepting = Arc::clone(&active);
-        metrics.collector(Box::new(LiveCollector(move || {
             let listeners = accepting.load();
             let access_list =
                 |open: &ActiveListener| (open.settings.name.clone(), Arc::clone(&open.access_list));

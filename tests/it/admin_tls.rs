@@ -3,6 +3,7 @@
 use crate::init::{init, outcome};
 use crate::running::{BINARY, RunningBinary, free_port};
 use crate::support::certs::{Authority, Folder, Identity, authority_params};
+use crate::support::client::Dialer;
 use std::fs;
 use std::process::Command;
 
@@ -69,6 +70,67 @@ pools.brokers.endpoints = ["127.0.0.1:1"]
     let renewed =
         crate::support::wait::for_watched_file("the renewal", code, |code| *code == Some(0));
     assert_eq!(renewed.await, Some(0));
+}
+
+/// The file of an instance whose admin API has TLS. `more`: further lines.
+fn config_with_tls(folder: &Folder, bind: &str, more: &str) -> std::path::PathBuf {
+    folder.write("admin.token", "the-token\n");
+    let text = format!(
+        "admin = {{ bind = '{bind}', token_file = 'admin.token', tls = {{ cert = 'admin.crt', key = 'admin.key' }} }}\n\
+         instance.workers = 1\nlisteners = [{{ bind = '127.0.0.1:0' }}]\npools.brokers.endpoints = ['127.0.0.1:1']\n{more}"
+    );
+    folder.write("tidegate.toml", &text)
+}
+
+#[tokio::test]
+async fn the_certificate_has_the_metrics_of_a_listeners_also_after_a_reload() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let folder = Folder::new();
+    let admin = free_port();
+    let authority = Authority::new();
+    install(&folder, &authority.listener(&["localhost"]));
+    let running = RunningBinary::start(&config_with_tls(&folder, &admin.to_string(), ""));
+    running.wait_logged(1, "started").await;
+    let dialer = Dialer::tls(admin, "localhost", authority.client_config());
+    for reloads in 1..=2 {
+        let mut stream = dialer.open().await.unwrap();
+        let request = "GET /metrics HTTP/1.0\r\nauthorization: Bearer the-token\r\n\r\n";
+        stream.write_all(request.as_bytes()).await.unwrap();
+        stream.flush().await.unwrap();
+        let mut metrics = String::new();
+        stream.read_to_string(&mut metrics).await.unwrap();
+        for name in ["expiry_timestamp_seconds", "not_before_timestamp_seconds", "files_refused"] {
+            let series = format!("tidegate_certificate_{name}{{listener=\"admin.tls\"");
+            assert!(metrics.contains(&series), "{series}");
+        }
+        running.signal(rustix::process::Signal::HUP);
+        running.wait_logged(reloads, "reloaded").await;
+    }
+}
+
+#[test]
+fn check_says_if_the_certificate_lacks_the_address_of_the_instance() {
+    let folder = Folder::new();
+    folder.write("gossip.keys", &format!("{}=\n", "A".repeat(43)));
+    let cluster = "cluster = { bind = '203.0.113.8:7946', keys_file = 'gossip.keys' }";
+    let addresses = &["203.0.113.5", "2001:db8::5", "localhost"][..];
+    // The numbers of warnings and of notes.
+    for (names, bind, more, expected) in [
+        (addresses, "203.0.113.5:9090", "", [0, 0]),
+        (addresses, "[2001:db8::5]:9090", "", [0, 0]),
+        (addresses, "203.0.113.8:9090", "", [1, 0]),
+        (addresses, "0.0.0.0:9090", "", [0, 0]),
+        (addresses, "0.0.0.0:9090", cluster, [1, 0]),
+        (&["lb-4.example"], "203.0.113.8:9090", "", [0, 1]),
+    ] {
+        install(&folder, &Authority::new().listener(names));
+        let file = config_with_tls(&folder, bind, more);
+        let loaded = tidegate::config::load_with(&file, &tidegate::config::System).unwrap();
+        let found = [loaded.warnings, loaded.notes].map(|all| {
+            all.iter().filter(|one| one.to_string().contains("the certificate lacks")).count()
+        });
+        assert_eq!(found, expected, "{bind} {more}");
+    }
 }
 
 #[test]

@@ -557,7 +557,7 @@ async fn an_unusable_token_file_or_ca_of_the_brokers_is_a_problem_until_it_is_me
     site.edit("endpoints", "tls.ca = 'ca'\nendpoints");
     site.run("reload").await;
     for (file, good, problem) in [
-        ("token", "another\n", "admin.write_token_file is missing or empty"),
+        ("token", "another\n", "admin.write_token_file is missing, empty or unusable"),
         ("ca", &site.root.cert_pem, "pool brokers cannot be used"),
     ] {
         for (content, is_problem) in [("", true), (good, false)] {

@@ -4,7 +4,7 @@ use super::certificates::CertificateError;
 use super::clients::ClientVerification;
 use super::clients::revocability::CasWithoutList;
 use super::files::report::{TlsFinding, TlsReport};
-use super::files::{FileDigests, TlsFiles, validity};
+use super::files::{FileDigests, TlsFiles, facts, validity};
 use super::identity::{ClientCaFile, ServedName, TlsIdentity};
 use super::settings::{ServerSettings, TicketKeys};
 use super::upstream::{OutboundSettings, OutboundTls};
@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{ServerConfig, SignatureAlgorithm};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{
     AtomicBool, AtomicUsize,
@@ -250,6 +251,11 @@ impl Store {
             Some((which, !(begin..=end).contains(&now), validity::finding((begin, end), now)?))
         });
         findings.collect()
+    }
+
+    /// The IP addresses that the first certificate is for.
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        facts::addresses(&self.current.load().certificates.first().leaf().der)
     }
 
     /// The CAs whose clients are refused because a revocation list is missing.

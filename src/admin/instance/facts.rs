@@ -285,12 +285,12 @@ fn fault_problem(whose: &str, fault: FileFault) -> Problem {
         FileFault::UnusableToken => (
             ProblemCause::FilesRefused,
             format!("changed {whose} cannot be used"),
-            "the former token stays valid until the file has a new one; the log names the error",
+            "the former token is withdrawn after ten seconds; the log names the error",
         ),
         FileFault::WithdrawnToken => (
             ProblemCause::FilesRefused,
-            format!("{whose} is missing or empty"),
-            "its token is refused, and no reload or start succeeds; write a new one with `tidegate keygen FILE`",
+            format!("{whose} is missing, empty or unusable"),
+            "its token is refused; write a new one with `tidegate keygen FILE`, and let the instance's user read the file",
         ),
         FileFault::UnusableBrokerTls => (
             ProblemCause::FilesRefused,

@@ -3,8 +3,8 @@
 use super::listener::COMPARED_MAX;
 use super::pool::AFFINITIES;
 use super::{
-    ConflictIndex, ListenerSettings, addresses, capacity, deadlines, exemptions, goodbye, legacy,
-    shared_host, tenants, timeouts,
+    ConflictIndex, ListenerSettings, addresses, capacity, deadlines, exemptions, goodbye, instance,
+    legacy, shared_host, tenants, timeouts,
 };
 use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
@@ -66,6 +66,7 @@ pub(super) fn check(
         }
     }
     admin_port(context, config.admin.bind, seen);
+    instance::check_admin_certificate(context, config);
     addresses::check(context, seen, config.admin.bind);
     capacity::check(context, config, listeners);
 }

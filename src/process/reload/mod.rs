@@ -212,8 +212,9 @@ impl Reloader {
                 },
         } = new;
         let cluster = self.tier.cluster().cloned();
+        let admin_settings = admin_settings.clone().keeping_tokens(&admin.handle.settings());
         let moved =
-            admin_socket.map(|socket| AdminServer::start(admin_settings, &admin.backend, socket));
+            admin_socket.map(|socket| AdminServer::start(&admin_settings, &admin.backend, socket));
         let moved = moved.transpose().map_err(ReloadError::AdminStart)?;
         self.names.serve(name_sockets).map_err(ReloadError::NameServer)?;
         if let (Some(cluster), Some(settings)) = (&cluster, cluster_settings) {
@@ -221,7 +222,7 @@ impl Reloader {
         }
         match moved {
             Some(moved) => admin.replace(moved),
-            None => admin.handle.configure(admin_settings.clone()),
+            None => admin.handle.configure(admin_settings),
         }
         let dns_changed = old.dns != *dns;
         if dns_changed {
@@ -233,6 +234,7 @@ impl Reloader {
         // Operators may have set another level in the meantime.
         log::change(level, *format);
         self.change_listeners(listeners, opened, new);
+        self.files.admin = admin.handle.shared_settings();
         self.files.reset();
         self.active_config.send_replace(active_config);
         if let Some(cluster) = cluster {

@@ -12,8 +12,7 @@ use crate::config::{AdminSettings, AdminTls, AdminToken, Environment as _, Syste
 use crate::process::listener_set::log_certificates;
 use crate::running::listeners::ListenerTable;
 use crate::running::pools::RunningPool;
-use crate::running::watched_files::FileFault;
-use std::cell::Cell;
+use crate::running::watched_files::{FileFault, TOKEN_KEYS};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -26,6 +25,7 @@ use tidegate_runtime::encoding;
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::secret::Secret;
 use tidegate_tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
+use tokio::time::Instant;
 
 /// Operators filter the log by this released target.
 const LOG_TARGET: &str = "tidegate::process::watch::certificates";
@@ -57,8 +57,8 @@ pub(super) type FileOwners = BTreeMap<String, FileOwner>;
 type TokenField = fn(&mut AdminSettings) -> &mut Option<AdminToken>;
 
 const TOKENS: [(&str, TokenField); 2] = [
-    ("admin.token_file", |settings| &mut settings.token),
-    ("admin.write_token_file", |settings| &mut settings.write_token),
+    (TOKEN_KEYS[0], |settings| &mut settings.token),
+    (TOKEN_KEYS[1], |settings| &mut settings.write_token),
 ];
 
 /// New contents to apply.
@@ -217,7 +217,6 @@ impl FileOwner {
     /// What to show as a problem after a check that has ended in `state`.
     pub(super) fn fault(&self, state: &FileState, is_emptied: bool) -> Option<FileFault> {
         match self {
-            Self::Token(_, token) if token.is_withdrawn() => Some(FileFault::WithdrawnToken),
             Self::Token(..) => state.mistake().map(|_| FileFault::UnusableToken),
             Self::Pool(_) => state.mistake().map(|_| FileFault::UnusableBrokerTls),
             _ => is_emptied.then_some(FileFault::EmptiedDenyFile),
@@ -232,6 +231,20 @@ impl FileOwner {
                 access_list.set_refused(*which, mistakes > 0).into()
             }
             Self::RemovedListener(..) | Self::Pool(_) | Self::Token(..) | Self::GossipKeys(..) => 0,
+        }
+    }
+
+    /// Withdraws a token whose check has not returned for `waited`, as on a file system that hangs.
+    pub(super) fn withdraw_if_overdue(
+        &self,
+        whose: &str,
+        waited: Duration,
+        admin: &SharedSettings,
+    ) {
+        if let Self::Token(field, _) = self
+            && waited >= token::WITHDRAWN_AFTER
+        {
+            replace_token(whose, admin, *field, Secret::new(String::new()));
         }
     }
 
@@ -323,28 +336,47 @@ fn check_token(
     state: FileState,
     in_force: &AdminToken,
 ) -> (FileState, Option<FileUpdate>) {
-    let mut update = None;
     let file = &in_force.file;
-    let was_absent = Cell::new(false);
-    let quiet = || {
-        was_absent.set(token::read(in_force).is_err_and(|error| error.is_absence()));
-        if was_absent.get() { token::WITHDRAWN_AFTER } else { QUIET }
+    let lapsed_at = state.token_lapsed_at;
+    // A missing or empty file is a step of many replacements, and no error until it lasts.
+    let quiet = || match token::read(in_force) {
+        Err(error) if error.is_absence() => token::WITHDRAWN_AFTER,
+        _ => QUIET,
     };
-    let state = state.check(whose, vec![file.clone()], quiet, |is_being_written| {
-        let (secret, mistakes) = match token::read(in_force) {
-            Ok(secret) => (Some(secret), Vec::new()),
-            Err(error) => {
-                let is_withdrawn = error.is_absence() && was_absent.get() && !is_being_written;
-                let secret = is_withdrawn.then(|| Secret::new(String::new()));
-                (secret, vec![format!("{}: {error}", file.display())])
-            }
-        };
-        update = secret.filter(|secret| *secret != in_force.secret).map(FileUpdate::Token);
-        // No previous contents stay in use, as the log would say of a mistake.
-        let is_withdrawn = in_force.is_withdrawn() || update.is_some();
-        if is_withdrawn && was_absent.get() { Vec::new() } else { mistakes }
+    let mut has_changed = false;
+    let mut state = state.check(whose, vec![file.clone()], quiet, |_| {
+        has_changed = true;
+        // The log says of a mistake that the previous contents stay in use.
+        let error = token::read(in_force).err();
+        let error = error.filter(|error| !error.is_absence() && !in_force.is_withdrawn());
+        Vec::from_iter(error.map(|error| format!("{}: {error}", file.display())))
     });
-    (state, update)
+    // An untouched file is not read, so that a lack of descriptors withdraws no token.
+    if !(has_changed || state.is_pending() || lapsed_at.is_some() || in_force.is_withdrawn()) {
+        return (state, None);
+    }
+    state.token_lapsed_at = None;
+    let secret = match token::read(in_force) {
+        Ok(secret) if secret == in_force.secret => None,
+        Ok(secret) if !state.is_pending() => Some(secret),
+        _ if in_force.is_withdrawn() => None,
+        _ if lapsed_at.is_some_and(|at| at.elapsed() >= token::WITHDRAWN_AFTER) => {
+            Some(Secret::new(String::new()))
+        }
+        _ => {
+            state.token_lapsed_at = Some(lapsed_at.unwrap_or_else(Instant::now));
+            None
+        }
+    };
+    (state, secret.map(FileUpdate::Token))
+}
+
+/// The keys of the withdrawn tokens.
+pub(super) fn withdrawn_tokens(admin: &AdminSettings) -> impl Iterator<Item = &'static str> {
+    let tokens = TOKEN_KEYS.into_iter().zip([&admin.token, &admin.write_token]);
+    let withdrawn =
+        tokens.filter(|(_, token)| token.as_ref().is_some_and(AdminToken::is_withdrawn));
+    withdrawn.map(|(key, _)| key)
 }
 
 /// The file is read at once, because the next step of a key change may follow within moments. A
@@ -366,12 +398,12 @@ fn check_keys(whose: &str, state: FileState, cluster: &Cluster, path: &Path) -> 
 
 fn replace_token(whose: &str, admin: &SharedSettings, field: TokenField, secret: Secret) {
     let mut settings = AdminSettings::clone(&admin.load());
-    if let Some(token) = field(&mut settings) {
+    if let Some(token) = field(&mut settings).as_mut().filter(|token| token.secret != secret) {
         token.secret = secret;
         let is_withdrawn = token.is_withdrawn();
         admin.store(Arc::new(settings));
         if is_withdrawn {
-            tracing::warn!(target: LOG_TARGET, whose, "token withdrawn, because its file is missing or empty; write a new one");
+            tracing::warn!(target: LOG_TARGET, whose, "token withdrawn, because its file is missing, empty or unusable; write a new one");
         } else {
             tracing::info!(target: LOG_TARGET, whose, "token read");
         }
@@ -447,6 +479,72 @@ mod tests {
             let updates: Vec<_> = updates.iter().map(|(at, token)| (*at, token.as_str())).collect();
             assert_eq!(updates, expected, "{is_deleted}");
         }
+    }
+
+    /// The tokens that come into force within 30 s, each with its second. The file has the token
+    /// "old" at first, and `change` is called for each second from the fifth on.
+    async fn token_updates(name: &str, change: impl Fn(&Path, u64)) -> Vec<(u64, String)> {
+        let folder = std::env::temp_dir().join(format!("tidegate-{name}-{}", std::process::id()));
+        let file = folder.join("token");
+        std::fs::create_dir(&folder).unwrap();
+        std::fs::write(&file, "old\n").unwrap();
+        let mut token = AdminToken { file: file.clone(), secret: Secret::new("old".into()) };
+        let mut state = FileState::default();
+        let mut updates = Vec::new();
+        for second in 0..30 {
+            if second >= 5 {
+                change(&file, second);
+            }
+            if second == 9 {
+                state.record_reload();
+            }
+            let (next, update) = check_token("nobody", state, &token);
+            state = next;
+            if let Some(FileUpdate::Token(secret)) = update {
+                updates.push((second, secret.expose().to_owned()));
+                token.secret = secret;
+            }
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        std::fs::remove_dir_all(folder).unwrap();
+        updates
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_token_is_withdrawn_after_ten_seconds_whatever_has_replaced_its_file() {
+        use std::os::unix::fs::symlink;
+        let replacements: [fn(&Path) -> std::io::Result<()>; 6] = [
+            |file| std::fs::write(file, "two\nlines\n"),
+            |file| std::fs::write(file, b"\xff\0"),
+            |file| std::fs::write(file, "n"),
+            |file| std::fs::create_dir(file),
+            |file| symlink("/dev/null", file),
+            |file| symlink(file, file),
+        ];
+        for (index, replace) in replacements.into_iter().enumerate() {
+            let updates = token_updates("replaced", |file, second| {
+                if second == 5 {
+                    std::fs::remove_file(file).and_then(|()| replace(file)).unwrap();
+                }
+            });
+            assert_eq!(updates.await, [(15, String::new())], "{index}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_file_that_keeps_changing_does_not_keep_its_former_token_valid() {
+        let updates = token_updates("changing", |file, second| {
+            std::fs::write(file, format!("a\n{:1$}b\n", "", second.try_into().unwrap())).unwrap();
+        });
+        assert_eq!(updates.await, [(15, String::new())]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn short_gaps_in_the_file_do_not_add_up_to_a_withdrawal() {
+        let updates = token_updates("gaps", |file, second| {
+            std::fs::write(file, if second % 8 == 0 { "old\n" } else { "\0" }).unwrap();
+        });
+        assert_eq!(updates.await, []);
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,12 +5,14 @@
 //! owner. Results are only applied while [`FileWatch::run`] is polled, because a reload must
 //! not overwrite them with what it has read earlier. It takes the address lists from here.
 
-use super::certificates_lists_tokens::{FileOwner, FileOwners, FileUpdate, why_not_loaded};
+use super::certificates_lists_tokens::{
+    FileOwner, FileOwners, FileUpdate, why_not_loaded, withdrawn_tokens,
+};
 use super::settled::FileState;
 use crate::admin::SharedSettings;
 use crate::running::listeners::ActiveListeners;
 use crate::running::pool_set::PoolSet;
-use crate::running::watched_files::{ANSWER_TIME, FileWatchLink};
+use crate::running::watched_files::{ANSWER_TIME, FileFault, FileWatchLink};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -138,7 +140,7 @@ impl FileWatch {
         admin: SharedSettings,
         link: FileWatchLink,
     ) -> Self {
-        Self {
+        let watch = Self {
             listeners,
             pools,
             admin,
@@ -150,7 +152,9 @@ impl FileWatch {
             commands: Vec::new(),
             is_reloading: false,
             role: Role::Serving,
-        }
+        };
+        watch.show_withdrawn_tokens();
+        watch
     }
 
     /// From now on, watches the file of the gossip `keys`, and of the others only those that concern
@@ -166,6 +170,7 @@ impl FileWatch {
     pub(crate) fn reset(&mut self) {
         self.checks = JoinSet::new();
         self.link.faults.lock().clear();
+        self.show_withdrawn_tokens();
         for watched in self.watched.values_mut() {
             watched.running = None;
             watched.state.record_reload();
@@ -212,7 +217,16 @@ impl FileWatch {
                 self.start_checks(is_poll);
             }
         }
+        self.show_withdrawn_tokens();
         self.answer_commands();
+    }
+
+    /// The faults follow the tokens in force, which a start or a reload may have withdrawn, too.
+    fn show_withdrawn_tokens(&self) {
+        let mut faults = self.link.faults.lock();
+        for key in withdrawn_tokens(&self.admin.load()) {
+            faults.insert(key.to_owned(), FileFault::WithdrawnToken);
+        }
     }
 
     fn add_command(
@@ -261,10 +275,13 @@ impl FileWatch {
             }
             let is_awaited = self.commands.iter().any(|command| command.needs(&whose, watched));
             if let Some(running) = &mut watched.running {
+                owner.withdraw_if_overdue(&whose, running.since.elapsed(), &self.admin);
                 if running.hangs.is_none() && running.since.elapsed() > HANG_TIMEOUT {
                     running.hangs = Some(owner.report_hang(&whose));
                 }
-            } else if is_awaited || watched.state.is_pending() || (is_poll && watched.has_paused())
+            } else if is_awaited
+                || watched.state.is_unsettled()
+                || (is_poll && watched.has_paused())
             {
                 let since = Instant::now();
                 let mut state = watched.state.clone();
@@ -302,7 +319,7 @@ impl FileWatch {
         if update.is_some_and(|update| check.owner.apply(whose, update, &self.admin)) {
             self.listeners.announce_change();
         }
-        if state.is_pending() {
+        if state.is_unsettled() {
             self.recheck_at.get_or_insert_with(|| Instant::now() + RECHECK_INTERVAL);
         } else {
             watched.current_at = Some(check.since);

@@ -28,6 +28,9 @@ pub(crate) struct FileState {
     is_logged: bool,
     /// When the files were last read. `None` has files with mistakes read again.
     read_at: Option<Instant>,
+    /// Since when the file of a token has not yielded the token in force. Neither further changes
+    /// of the file nor reloads postpone its withdrawal.
+    pub(super) token_lapsed_at: Option<Instant>,
 }
 
 /// Changed files that may still be written.
@@ -53,6 +56,11 @@ impl FileState {
     /// The files have changed, and were not read yet.
     pub(crate) const fn is_pending(&self) -> bool {
         self.pending.is_some()
+    }
+
+    /// Whether the next check has something to decide even without another change.
+    pub(super) const fn is_unsettled(&self) -> bool {
+        self.is_pending() || self.token_lapsed_at.is_some()
     }
 
     pub(super) fn file_count(&self) -> usize {

@@ -4,7 +4,8 @@
 //! complete if it ends with a line feed, or if its token is as long as the one in force or too long
 //! to guess. A reload takes any token.
 //!
-//! Deleting or emptying the file withdraws its token, as an operator expects after a leak.
+//! A token that its file does not yield for a while is withdrawn, whatever the reason. After a leak,
+//! an operator may delete the file, or replace it with one that the instance cannot read.
 
 use crate::config::{AdminToken, Environment as _, System};
 use std::io;
@@ -15,8 +16,8 @@ use tidegate_runtime::{encoding, files};
 /// In hexadecimal digits, these are 96 bits.
 const UNGUESSABLE_BYTES: usize = 24;
 
-/// How long a file has to be missing or empty until its token is withdrawn. A file that is being
-/// replaced is so for a moment, and must not lock anybody out.
+/// How long a file may fail to yield the token in force until that is withdrawn. A file that is
+/// being replaced does so for a moment, and must not lock anybody out.
 pub(super) const WITHDRAWN_AFTER: Duration = Duration::from_secs(10);
 
 /// Why a file has no new token. No message contains a part of the file.
@@ -47,10 +48,13 @@ impl TokenFileError {
 
 /// The token that the file has now.
 pub(super) fn read(in_force: &AdminToken) -> Result<Secret, TokenFileError> {
-    if files::is_stream(&in_force.file) {
+    // A pipe that was named as such cannot be read again. A pipe or a link to /dev/null that has
+    // replaced the file has no token.
+    let file = &in_force.file;
+    if files::is_stream(file) && (file.starts_with("/dev") || files::is_from_caller(file)) {
         return Ok(in_force.secret.clone());
     }
-    parse(&System.read(&in_force.file).map_err(TokenFileError::Read)?, &in_force.secret)
+    parse(&System.read(file).map_err(TokenFileError::Read)?, &in_force.secret)
 }
 
 fn parse(content: &[u8], in_force: &Secret) -> Result<Secret, TokenFileError> {

@@ -6,6 +6,7 @@ use crate::distinguished_name::canonical;
 use crate::profile::{NotACa, Profile};
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use rustls::server::ParsedCertificate;
+use std::net::IpAddr;
 use tidegate_wire::tls::common_name::common_name;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
@@ -100,6 +101,23 @@ fn read_in_full(line: usize, der: &[u8]) -> Result<CertificateFacts, X509Fault> 
         key_kind: KeyKind::of_public(&public_key),
         public_key,
     })
+}
+
+/// The IP addresses among the subject alternative names of a certificate.
+pub(crate) fn addresses(der: &[u8]) -> Vec<IpAddr> {
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else {
+        return Vec::new();
+    };
+    let alternative = certificate.subject_alternative_name().ok().flatten();
+    let names = alternative.iter().flat_map(|extension| &extension.value.general_names);
+    let addresses = names.filter_map(|name| match *name {
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+        }
+        _ => None,
+    });
+    addresses.collect()
 }
 
 fn host_names(certificate: &X509Certificate<'_>) -> Vec<String> {
