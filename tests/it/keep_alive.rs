@@ -1,8 +1,8 @@
-//! Clients that sleep or read slowly stay connected within their keep-alive, unless the operator
-//! has set a timeout.
+//! Clients that sleep stay connected, and so do those that read slowly within their keep-alive,
+//! unless the operator has set a timeout.
 //!
-//! A client with a keep-alive of one second serves as the clock: it begins last, and the usual
-//! timeouts close it.
+//! A sleeping client of a listener that sets `tcp_keepalive` serves as the clock: it begins last,
+//! and that timeout closes it.
 
 use crate::manual_broker::{CONNACK, ManualBroker, fill, join, join_as};
 use crate::rig::Rig;
@@ -18,6 +18,8 @@ use tokio::task::JoinSet;
 
 const PINGREQ: &[u8] = &[0xc0, 0];
 const NO_SLACK: &str = "keep_alive_slack = \"0s\"";
+const CLOCK: &str =
+    "[[listeners]]\nname = \"clock\"\nbind = \"127.0.0.1:0\"\ntcp_keepalive = \"1s\"";
 
 /// The socket drops all that arrives, as a radio that is off does.
 pub(crate) fn fall_asleep(socket: &TcpStream) {
@@ -66,10 +68,15 @@ async fn assert_closed(socket: &mut TcpStream) {
     assert_eq!(within("the end", socket.read(&mut [0])).await.unwrap(), 0);
 }
 
-/// Returns when the kernel's usual timeouts have closed a client that falls asleep now. The
-/// listener needs [`NO_SLACK`].
+async fn join_clock(rig: &Rig, broker: &ManualBroker) -> (TcpStream, TcpStream) {
+    let client = TcpStream::connect(rig.addr("clock")).await.unwrap();
+    join_as(client, broker, Version::V311, 1).await
+}
+
+/// Returns when the kernel's usual timeouts have closed a client that falls asleep now. The rig
+/// needs [`CLOCK`].
 async fn wait_for_the_usual_timeouts(rig: &Rig, broker: &ManualBroker) {
-    let (clock, mut socket) = join(rig, broker, Version::V311, 1).await;
+    let (clock, mut socket) = join_clock(rig, broker).await;
     fall_asleep(&clock);
     assert_closed(&mut socket).await;
     // The kernel rounds its timers up.
@@ -97,8 +104,9 @@ async fn a_sleeping_device_stays_connected_on_every_kind_of_listener() {
     }
     let broker = ManualBroker::start().await;
     let ws = "[[listeners]]\nname = \"ws\"\nbind = \"127.0.0.1:0\"\nprotocol = \"mqtt-ws\"";
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, ws);
-    let hello = connect(Version::V311, 1200);
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, &format!("{ws}\n{CLOCK}"));
+    // A broker can extend a keep-alive without a packet that shows it.
+    let hello = connect(Version::V311, 1);
     let mut devices = Vec::new();
     for (listener, hello, ping) in [
         ("mqtt", hello.clone(), PINGREQ.to_vec()),
@@ -133,14 +141,14 @@ async fn a_large_instance_finds_dead_peers_on_both_sides_and_keeps_quiet_and_sle
         return;
     }
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, CLOCK);
     let mut quiet = Vec::new();
     for _ in 0..400 {
         quiet.push(join(&rig, &broker, Version::V311, 0).await);
     }
     let sleeping = join(&rig, &broker, Version::V311, 1200).await;
     fall_asleep(&sleeping.0);
-    let (mut deserted, dead_broker) = join(&rig, &broker, Version::V311, 1).await;
+    let (mut deserted, dead_broker) = join_clock(&rig, &broker).await;
     fall_asleep(&dead_broker);
 
     wait_for_the_usual_timeouts(&rig, &broker).await;
@@ -152,14 +160,14 @@ async fn a_large_instance_finds_dead_peers_on_both_sides_and_keeps_quiet_and_sle
 }
 
 #[tokio::test]
-async fn neither_side_is_closed_for_silence_within_the_keep_alive_or_without_one() {
+async fn neither_side_is_closed_for_a_short_silence_whatever_the_keep_alive_is() {
     if machine::lacks_socket_filters() {
         return;
     }
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, CLOCK);
     let mut connections = Vec::new();
-    for keep_alive_s in [0, 1200] {
+    for keep_alive_s in [0, 1, 1200] {
         let (client, socket) = join(&rig, &broker, Version::V311, keep_alive_s).await;
         fall_asleep(&client);
         fall_asleep(&socket);
@@ -179,11 +187,10 @@ async fn a_message_waits_for_a_sleeping_device() {
         return;
     }
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, CLOCK);
     let message = publish(Version::V311, "valve", b"close", 1, 1);
     let mut devices = Vec::new();
-    // Within the kernel's own limit for retransmissions, and beyond it.
-    for keep_alive_s in [60, 1200] {
+    for keep_alive_s in [1, 1200] {
         let (client, mut socket) = join(&rig, &broker, Version::V311, keep_alive_s).await;
         fall_asleep(&client);
         socket.write_all(&message).await.unwrap();
@@ -200,24 +207,18 @@ async fn a_message_waits_for_a_sleeping_device() {
 }
 
 #[tokio::test]
-async fn the_server_keep_alive_decides_how_long_a_device_may_sleep() {
+async fn a_backlog_waits_for_a_device_that_sleeps_beyond_its_keep_alive() {
     if machine::lacks_socket_filters() {
         return;
     }
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
-    let sleeper = async |own_s: u16, servers_s: u16| {
-        let connack = [&[0x20, 6, 0, 0, 3, 0x13][..], &servers_s.to_be_bytes()].concat();
-        let mut client = TcpStream::connect(rig.addr("mqtt")).await.unwrap();
-        let socket = greet(&mut client, &connect(Version::V5, own_s), &broker, &connack).await;
-        fall_asleep(&client);
-        (client, socket)
-    };
-    let (mut extended, mut socket) = sleeper(0, 1200).await;
-    let (_shortened, mut other_socket) = sleeper(1200, 4).await;
-    assert_closed(&mut other_socket).await;
-    wake_up(&extended);
-    assert_connected(&mut extended, PINGREQ, &mut socket).await;
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, CLOCK);
+    let (mut client, mut socket) = join(&rig, &broker, Version::V311, 1).await;
+    fall_asleep(&client);
+    fill(&mut socket).await;
+    wait_for_the_usual_timeouts(&rig, &broker).await;
+    wake_up(&client);
+    assert_connected(&mut client, PINGREQ, &mut socket).await;
 }
 
 #[tokio::test]
@@ -243,7 +244,7 @@ async fn a_subscriber_with_a_backlog_stays_connected_while_it_pings() {
         return;
     }
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, CLOCK);
     let mut flooding = JoinSet::new();
     let (mut client, socket) = join(&rig, &broker, Version::V311, 2).await;
     flood(&mut flooding, socket);
@@ -263,7 +264,7 @@ async fn a_subscriber_whose_backlog_fits_into_the_kernel_stays_connected_while_i
         return;
     }
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, CLOCK);
     let device = TcpSocket::new_v4().unwrap();
     device.set_recv_buffer_size(4096).unwrap();
     let device = device.connect(rig.addr("mqtt")).await.unwrap();
@@ -286,7 +287,7 @@ async fn a_subscriber_whose_backlog_fits_into_the_kernel_stays_connected_while_i
 #[tokio::test]
 async fn a_slow_connection_is_closed_only_when_its_client_neither_reads_nor_keeps_its_keep_alive() {
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, CLOCK);
     let (mut publisher, mut stalled) = join(&rig, &broker, Version::V311, 1).await;
     fill(&mut publisher).await;
     let (mut without_keep_alive, mut socket) = join(&rig, &broker, Version::V311, 0).await;

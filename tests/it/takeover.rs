@@ -392,10 +392,9 @@ async fn a_device_that_sleeps_through_a_takeover_gets_the_timeouts_of_the_new_pr
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(SHORT, "")).unwrap();
     let _new_process = start_new_process(&tier, 0, "successor.log");
     wait::until("the old process ends", || tier.has_ended(0)).await;
-    // The keep-alive of the last one expires after 11.5 s. The kernel rounds its timers up.
-    wait::until("a device is closed", || broker.open() < 3).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    for device in &mut devices[..2] {
+    // The kernel rounds its timers up.
+    tokio::time::sleep(Duration::from_secs(9)).await;
+    for device in &mut devices {
         wake_up(device);
         assert!(is_served(device).await);
     }

@@ -1,8 +1,11 @@
 //! Finds peers that are gone without closing, or that do not read.
 //!
-//! A device may sleep, a broker's host may pause, and a subscriber may read very slowly, for as
-//! long as the client's keep-alive allows. So the defaults of `tcp_keepalive` and `slow_timeout`
-//! close neither side before that has run out. Values that the operator has set apply as they are.
+//! A device may sleep for as long as its broker allows, and a broker can extend a keep-alive
+//! without a packet that a proxy sees. So the broker enforces keep-alives, and the default of
+//! `tcp_keepalive` gives a client at least two hours. A broker gets what the kernel gives
+//! unacknowledged data, because the messages to a dead host are lost meanwhile. A subscriber may read
+//! very slowly for as long as its keep-alive allows. Values that the operator has set apply as they
+//! are.
 //!
 //! A client that does not read stays if its broker reads nothing either, because its pings cannot
 //! get through. If more than `socket_buffer` waits for a device that answers nothing, the kernel
@@ -28,9 +31,9 @@ use tidegate_tier::sockets::memory::{BufferHolder, PAGE_BYTES};
 /// A client that has taken nothing for this long is shown to operators.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a peer may leave probes unanswered if the keep-alive is 0 or unknown. Without a limit,
-/// the connections of dead devices would pile up. Linux by itself sends no probe before this time.
-const SILENCE_WITHOUT_KEEP_ALIVE: Duration = Duration::from_secs(2 * 3600);
+/// The least time for which a client may leave probes unanswered. Without a limit, the connections
+/// of dead devices would pile up. Linux by itself sends no probe before this time.
+const CLIENT_SILENCE_MIN: Duration = Duration::from_secs(2 * 3600);
 
 /// What detects a peer that is gone without closing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,13 +52,14 @@ impl Relay {
     #[inline(never)]
     pub(super) fn enable_keep_alive(&mut self) {
         let before = std::mem::replace(&mut self.watch, DeadPeerWatch::Kernel);
-        let Some(usual) = self.usual_keep_alive() else {
+        let Some((of_client, of_broker)) = self.client_keep_alive().zip(self.broker_keep_alive())
+        else {
             return;
         };
         let starter = self.probe_starter();
-        self.client.keep_alive(usual.started_by(starter));
-        self.broker.keep_alive(usual.started_by(starter));
-        self.guard.connection.host.resume(self.broker.socket(), Some(usual), starter);
+        self.client.keep_alive(of_client.started_by(starter));
+        self.broker.keep_alive(of_broker.started_by(starter));
+        self.guard.connection.host.resume(self.broker.socket(), Some(of_broker), starter);
         if before == DeadPeerWatch::Off {
             self.schedule_turn(Side::Client);
             self.schedule_turn(Side::Broker);
@@ -66,7 +70,7 @@ impl Relay {
     #[inline(never)]
     pub(super) fn serve_host_watch(&self) {
         let host = &self.guard.connection.host;
-        let usual = self.usual_keep_alive();
+        let usual = self.broker_keep_alive();
         let before = host.keepalive(usual);
         host.serve(self.broker.socket(), usual, self.probe_starter());
         if host.keepalive(usual) != before {
@@ -77,9 +81,9 @@ impl Relay {
     /// Starts the probe of one side if it is due. `None`: this side needs no further turn.
     pub(crate) fn take_keep_alive_turn(&self, side: Side) -> Option<KeepaliveTurn> {
         let (stream, mut keepalive) = match side {
-            Side::Client => (&self.client, self.usual_keep_alive()?),
+            Side::Client => (&self.client, self.client_keep_alive()?),
             Side::Broker => {
-                (&self.broker, self.guard.connection.host.keepalive(self.usual_keep_alive())?)
+                (&self.broker, self.guard.connection.host.keepalive(self.broker_keep_alive())?)
             }
         };
         if self.watch == DeadPeerWatch::Userspace {
@@ -96,13 +100,23 @@ impl Relay {
         self.guard.context.registry.keepalive.starter(self.guard.connection.waker.key)
     }
 
-    /// The keepalive of the client's socket, and of the broker's while its host is not asked.
-    pub(super) fn usual_keep_alive(&self) -> Option<TcpKeepalive> {
+    /// The time until the first probe. `None`: there are no probes.
+    fn probes_after(&self) -> Option<Duration> {
         let idle_s = self.keep_alive_s.filter(|_| self.watch != DeadPeerWatch::Off)?;
-        let usual = TcpKeepalive::after(Duration::from_secs(idle_s.get().into()));
+        Some(Duration::from_secs(idle_s.get().into()))
+    }
+
+    fn client_keep_alive(&self) -> Option<TcpKeepalive> {
+        let keepalive = TcpKeepalive::after(self.probes_after()?);
         let silence =
             silence_despite_probes(&self.guard.context.settings, self.mqtt_keep_alive_s());
-        Some(silence.map_or(usual, |silence| usual.allowing(silence)))
+        Some(silence.map_or(keepalive, |silence| keepalive.allowing(silence)))
+    }
+
+    /// The keepalive of the broker's socket while its host is not asked.
+    pub(super) fn broker_keep_alive(&self) -> Option<TcpKeepalive> {
+        let is_set = self.guard.context.settings.is_tcp_keepalive_set;
+        Some(TcpKeepalive::of_broker(self.probes_after()?, is_set))
     }
 
     /// The connection has ended, so the kernel need not wait for the client's keep-alive any
@@ -162,7 +176,10 @@ impl Relay {
         // The pings of a client wait behind the data that its broker does not read, so its silence
         // says nothing.
         let is_broker_slow = self.broker.unsent() > 0 && self.client.unsent() == 0;
-        let keep_alive_s = if is_broker_slow { Some(0) } else { self.mqtt_keep_alive_s() };
+        // A client that acknowledges nothing may be asleep, and the kernel limits that.
+        let may_sleep = !settings.is_tcp_keepalive_set && is_retransmitting(self.client.socket());
+        let keep_alive_s =
+            if is_broker_slow || may_sleep { Some(0) } else { self.mqtt_keep_alive_s() };
         silence_while_slow(settings, keep_alive_s, is_memory_short)
             .is_some_and(|silence| silence.is_zero() || self.guard.is_idle_for(silence))
     }
@@ -208,12 +225,11 @@ impl Relay {
     }
 }
 
-/// How long either side may leave TCP keepalive probes unanswered. `None`: `tcp_keepalive` alone
+/// How long a client may leave TCP keepalive probes unanswered. `None`: `tcp_keepalive` alone
 /// decides.
 fn silence_despite_probes(settings: &Settings, keep_alive_s: Option<u16>) -> Option<Duration> {
-    let silence =
-        idle::allowed_silence(settings, keep_alive_s).unwrap_or(SILENCE_WITHOUT_KEEP_ALIVE);
-    (!settings.is_tcp_keepalive_set).then_some(silence)
+    let by_keep_alive = idle::allowed_silence(settings, keep_alive_s).unwrap_or_default();
+    (!settings.is_tcp_keepalive_set).then_some(by_keep_alive.max(CLIENT_SILENCE_MIN))
 }
 
 /// How long a slow connection may forward nothing in either direction. `None`: without a keep-alive
@@ -241,7 +257,7 @@ mod tests {
         let limit = Some(Duration::from_secs(100));
         let slow = Settings { is_slow_timeout_set: true, ..Settings::default() };
         assert_eq!(silence_while_slow(&slow, Some(60), false), Some(Duration::ZERO));
-        assert_eq!(silence_despite_probes(&slow, Some(60)), limit);
+        assert_eq!(silence_despite_probes(&slow, Some(60)), Some(CLIENT_SILENCE_MIN));
         let probes = Settings { is_tcp_keepalive_set: true, ..Settings::default() };
         assert_eq!(silence_while_slow(&probes, Some(60), false), limit);
         assert_eq!(silence_despite_probes(&probes, Some(60)), None);
@@ -254,6 +270,14 @@ mod tests {
             assert_eq!(silence_while_slow(&settings, keep_alive_s, false), None);
             let silence = silence_despite_probes(&settings, keep_alive_s);
             assert_eq!(silence, Some(Duration::from_secs(7200)));
+        }
+    }
+
+    #[test]
+    fn a_client_that_answers_no_probe_gets_two_hours_or_its_keep_alive_if_that_is_longer() {
+        for (keep_alive_s, expected_s) in [(10, 7200), (1800, 7200), (7200, 10_810)] {
+            let silence = silence_despite_probes(&Settings::default(), Some(keep_alive_s));
+            assert_eq!(silence, Some(Duration::from_secs(expected_s)), "{keep_alive_s}");
         }
     }
 

@@ -240,7 +240,7 @@ impl Relay {
         };
         // Stop the probes of the broker's host, because the other process would not know of them
         // and never end them.
-        connection.host.stop(broker, self.usual_keep_alive(), self.probe_starter());
+        connection.host.stop(broker, self.broker_keep_alive(), self.probe_starter());
         self.up.buffers.restore(&self.client, &self.broker, &self.guard);
         self.down.buffers.restore(&self.broker, &self.client, &self.guard);
         let (disconnect_hint, awaits_reply) = (self.up.disconnect_hint(), self.awaits_reply);

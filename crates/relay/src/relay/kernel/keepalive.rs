@@ -78,6 +78,20 @@ impl TcpKeepalive {
         }
     }
 
+    /// The keepalive of a broker's socket. Unless the operator has set `idle`, a silent broker gets
+    /// as long as the kernel gives unacknowledged data. That limit is never extended, because the
+    /// messages to a dead host are lost until then.
+    pub(crate) fn of_broker(idle: Duration, is_set: bool) -> Self {
+        let keepalive = Self::after(idle);
+        if !is_set {
+            keepalive.allowing(RETRANSMISSION_TIME).without_user_timeout()
+        } else if keepalive.user_timeout > RETRANSMISSION_TIME {
+            keepalive.without_user_timeout()
+        } else {
+            keepalive
+        }
+    }
+
     /// The keepalive that tests whether the host of a broker that is down still answers, for
     /// [`set_probes`]. It allows as many probes as possible, so that tidegate closes the
     /// connections at its rate, and not the kernel all at once.
@@ -105,7 +119,8 @@ impl TcpKeepalive {
         }
     }
 
-    /// For [`Self::take_turn`] after [`clear_user_timeout`], which it must not undo.
+    /// Leaves the limit for unacknowledged data to the kernel. [`Self::take_turn`] needs this after
+    /// [`clear_user_timeout`], which it must not undo.
     pub(crate) const fn without_user_timeout(self) -> Self {
         Self { user_timeout: Duration::ZERO, ..self }
     }
@@ -214,6 +229,21 @@ mod tests {
                 assert_eq!(tcp_keepidle(&socket).unwrap(), idle);
                 assert!(interval <= idle && probes >= PROBES, "{keepalive:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_broker_gets_no_longer_than_the_kernel_gives_unacknowledged_data() {
+        for (idle_s, is_set, user_timeout_s, if_silent_s) in [
+            (60, false, 0, 900..=960),
+            (25, false, 0, 900..=925),
+            (60, true, 90, 90..=90),
+            (7200, true, 0, 7380..=7380),
+        ] {
+            let keepalive = TcpKeepalive::of_broker(Duration::from_secs(idle_s), is_set);
+            let TcpKeepalive { idle, interval, probes, user_timeout } = keepalive;
+            assert_eq!(user_timeout.as_secs(), user_timeout_s, "{keepalive:?}");
+            assert!(if_silent_s.contains(&(idle + interval * probes).as_secs()), "{keepalive:?}");
         }
     }
 
