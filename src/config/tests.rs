@@ -211,6 +211,23 @@ fn the_fast_interval_is_a_quarter_of_the_interval_and_50ms_at_least() {
 }
 
 #[test]
+fn a_broker_has_to_answer_at_its_port_for_3_seconds_unless_the_file_has_another_timing() {
+    for (keys, expected_ms) in [
+        ("probe = 'tcp'", Some(3000)),
+        ("probe = 'mqtt'", Some(3000)),
+        ("fast_interval = '100ms'", Some(3000)),
+        ("interval = '10s'", Some(3000)),
+        ("interval = '1m'", Some(15_000)),
+        ("interval = '200ms'", Some(300)),
+        ("rise = 2", None),
+    ] {
+        let loaded = load(&format!("pool.health = {{ {keys} }}")).unwrap();
+        let found = loaded.config.pools[0].health.rise_time();
+        assert_eq!(found, expected_ms.map(Duration::from_millis), "{keys}");
+    }
+}
+
+#[test]
 fn the_http_check_has_the_timing_of_haproxy_unless_the_file_has_another() {
     // The keys, and then fast_interval, timeout and the time to rise.
     for (keys, expected_ms) in [
@@ -223,7 +240,7 @@ fn the_http_check_has_the_timing_of_haproxy_unless_the_file_has_another() {
     ] {
         let loaded = load(&format!("pool.health = {{ probe = 'http', {keys} }}")).unwrap();
         let health = &loaded.config.pools[0].health;
-        let times = [health.fast_interval, health.timeout, health.api_check().unwrap().rise_time];
+        let times = [health.fast_interval, health.timeout, health.rise_time().unwrap()];
         assert_eq!(times, expected_ms.map(Duration::from_millis), "{keys}");
     }
     let other = load("pool.health = { probe = 'mqtt', interval = '8s' }").unwrap();

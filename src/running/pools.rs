@@ -337,7 +337,8 @@ fn probe_settings(config: &Config, settings: &PoolConfig) -> health::Settings {
 fn thresholds(settings: &PoolConfig) -> Thresholds {
     let (rise, fall) = (settings.health.rise, settings.health.fall);
     let restart_time = restart_time(settings.health.interval, fall);
-    Thresholds { rise, fall, restart_time, api_check: settings.health.api_check() }
+    let rise_time = settings.health.rise_time();
+    Thresholds { rise, rise_time, fall, restart_time, api_check: settings.health.api_check() }
 }
 
 /// Without a cluster, this instance probes all endpoints, whatever the setting.
@@ -455,7 +456,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_reload_of_rise_or_fall_alone_changes_how_many_probes_decide() {
         let first = EndpointId(([192, 0, 2, 1], 1884).into());
-        for (keys, fall, rise) in [("health.fall = 6", 6, 2), ("health.rise = 5", 3, 5)] {
+        for (keys, fall, rise) in
+            [("health = { fall = 6, rise = 2 }", 6, 2), ("health.rise = 5", 3, 5)]
+        {
             let (old, new) = (config_with("", ""), config_with("", keys));
             // Whether the first broker is down, and its probes since that has changed.
             let broker = Arc::new(Mutex::new((false, 0)));

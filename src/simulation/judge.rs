@@ -31,6 +31,13 @@ const LOST_MESSAGES_MAX: u32 = 2;
 /// The longest wait for `join_rate`.
 const PACED_MAX: Ms = 1000;
 
+/// How long a client waits that has the turn of a stopped broker.
+const TURN_WAIT: Ms = 3000;
+
+/// For how long after its death a broker can have a turn: 6 s from the first refusal, which may
+/// only be that of the third probe.
+const TURN_KEPT_FOR: Ms = 6000 + 3500;
+
 /// The promises, and the states that a run has to reach to test them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Finding {
@@ -75,6 +82,8 @@ pub(super) enum Finding {
     ExcusedWill,
     /// Only lost datagrams can have.
     WillOfLostDatagram,
+    /// A connect has had the turn of a broker that had just died.
+    WaitedForStoppedBroker,
     MemberLost,
     FloorCompared,
     BudgetKept,
@@ -196,7 +205,14 @@ impl Judge<'_> {
         if link.waited <= wait_max || self.had_fault(link.began_at, link.accepted_at, own_stall) {
             return;
         }
+        let may_have_turn = self.faults.iter().any(|Fault { kind, during }| {
+            *kind == FaultKind::BrokerDeath
+                && *during.start() <= link.accepted_at
+                && link.began_at <= during.start() + TURN_KEPT_FOR
+        });
+        let turn = TURN_WAIT..=TURN_WAIT + wait_max + link.queued + link.paced.min(PACED_MAX);
         let finding = match (link.waited - link.queued).saturating_sub(wait_max) {
+            _ if may_have_turn && turn.contains(&link.waited) => Finding::WaitedForStoppedBroker,
             0 => Finding::ConnectQueued,
             excess if excess <= link.paced.min(PACED_MAX) => Finding::ConnectPaced,
             _ => Finding::ConnectWaited,

@@ -440,7 +440,8 @@ fn the_contract_is_accepted_as_it_is_written() {
     assert_eq!(tls.pairs[0].cert, Path::new("tests/fixtures/config/valid/server.crt"));
     assert_eq!(tls.alpn, ["mqtt"]);
     assert_eq!(config.pools[0].pool, tidegate_brokers::pool::Settings::named("emqx"));
-    assert_eq!(config.pools[0].health, tidegate_brokers::health::Settings::default());
+    let health = tidegate_brokers::health::Settings { is_rise_set: true, ..Default::default() };
+    assert_eq!(config.pools[0].health, health);
 }
 
 #[test]

@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tidegate_runtime::timers;
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::joining::stops::StopSigns;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -31,20 +30,9 @@ pub(crate) type ApiQuestions = BTreeMap<EndpointId, watch::Sender<bool>>;
 pub struct ApiChecks {
     questions: Mutex<ApiQuestions>,
     asked: Notify,
-    signs: Mutex<StopSigns>,
 }
 
 impl ApiChecks {
-    /// See [`StopSigns::record`].
-    pub fn record_stop(&self, at: std::time::Instant) {
-        self.signs.lock().record(at);
-    }
-
-    /// Whether all clients need a check, and not only those that have met a closed port.
-    pub fn are_for_all(&self, now: Instant) -> bool {
-        self.signs.lock().are_recent(now.into_std())
-    }
-
     /// Returns the open questions, once there are any. `taken_at`: when it last did so.
     /// Cancel-safe.
     pub(crate) async fn take(&self, taken_at: &mut Option<Instant>) -> ApiQuestions {

@@ -116,13 +116,18 @@ pub(super) fn health(
 
 /// How many probes decide, and how many members send them.
 fn thresholds(table: &ConfigTable<'_>, settings: &mut Settings) {
-    settings.rise = table.key(
+    let rise = table.key(
         "rise",
-        integer(1..=100).or(settings.rise),
+        integer(1..=100).option("2"),
         "Consecutive successful health checks until a broker that was down is used again. One is enough for a new broker, and for the \
-         first brokers to return after an outage of all. With the http probe, a broker that was down has to answer for rise - 1 times \
-         fast_interval instead, also after such an outage. A fast_interval below interval does not shorten that to less than 2s.",
+         first brokers to return after an outage of all. Default: a broker that was down has to answer for 3s, or for 1.5 times an \
+         interval below 2s, because a starting broker may not check passwords yet. With the http probe, the default is 2, and a broker \
+         that was down has to answer for rise - 1 times fast_interval, also after an outage of all. A fast_interval below interval \
+         does not shorten that to less than 2s.",
     );
+    settings.is_rise_set = rise.is_some();
+    settings.rise = rise.unwrap_or(settings.rise);
+    table.show_default("rise", settings.rise);
     settings.fall = table.key(
         "fall",
         integer(1..=100).or(settings.fall),

@@ -110,6 +110,70 @@ fn the_clients_of_stopped_nodes_do_not_reach_one_that_accepts_every_password() {
 }
 
 #[test]
+fn a_stopped_broker_keeps_its_turn_for_six_seconds_unless_it_was_drained() {
+    for (is_drained, expected) in [(false, 19..=21), (true, 0..=0)] {
+        Setup { back_off: 60_000..60_001, ..Setup::new(1, 1, 3) }.run(async move |world| {
+            if is_drained {
+                world.order_for(0, "drain").await;
+            }
+            world.kill_brokers(0..1);
+            for id in 0..100 {
+                world.arrive(Device::plain(id), None);
+                sleep_ms(100).await;
+            }
+            sleep_ms(3000).await;
+            let links = &world.brokers.lock().links;
+            let waits: Vec<_> =
+                links.iter().map(|link| link.waited).filter(|ms| *ms > 50).collect();
+            assert_eq!(links.len(), 100);
+            assert!(expected.contains(&waits.len()), "{waits:?}");
+            assert!(waits.iter().all(|ms| (3000..3050).contains(ms)), "{waits:?}");
+        });
+    }
+}
+
+#[test]
+fn brokers_that_restart_together_get_their_waiting_clients_evenly_and_after_three_seconds() {
+    for outage in [2500, 5000, 11_000] {
+        Setup { back_off: 60_000..60_001, ..Setup::new(1, 1, 3) }.run(async move |world| {
+            world.kill_brokers(0..3);
+            for id in 0..300 {
+                world.arrive(Device::plain(id), None);
+                sleep_ms(outage / 300).await;
+            }
+            world.revive_brokers();
+            let open_at = now_ms();
+            sleep_ms(7000).await;
+            let links = &world.brokers.lock().links;
+            assert!(links.iter().all(|link| link.accepted_at >= open_at + 3000), "{outage}");
+            let counts = [0, 1, 2].map(|at| links.iter().filter(|link| link.broker == at).count());
+            assert_eq!(counts, [100; 3], "{outage}");
+        });
+    }
+}
+
+#[test]
+fn a_restart_of_two_seconds_sends_nobody_to_the_standby_cluster() {
+    for seed in 0..10 {
+        let setup =
+            Setup { has_fallback: true, back_off: 60_000..60_001, ..Setup::new(seed, 1, 1) };
+        setup.run(async |world| {
+            world.kill_brokers(0..1);
+            for id in 0..100 {
+                if id == 20 {
+                    world.revive_brokers();
+                }
+                let device = if id % 2 == 0 { Device::plain(id) } else { fleet::sensor(id) };
+                world.arrive(device, None);
+                sleep_ms(100).await;
+            }
+            let links = &world.brokers.lock().links;
+            assert_eq!(links.iter().filter(|link| link.broker == 0).count(), 100, "{links:?}");
+        });
+    }
+}
+
+#[test]
 fn a_sensor_waits_for_a_slow_login_and_its_values_keep_their_order() {
     Setup { back_off: 60_000..60_001, ..Setup::new(1, 1, 1) }.run(async |world| {
         let during = now_ms()..now_ms() + 100;

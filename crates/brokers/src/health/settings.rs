@@ -13,6 +13,10 @@ use tidegate_tier::health::probe_verdict::ApiCheck;
 /// `fast_interval` must not let clients in before that.
 const LOGINS_READY_AFTER: Duration = Duration::from_secs(2);
 
+/// How long a broker that was down has to answer at its MQTT port: as long as HAProxy takes on
+/// average to use it again. With 2 s, a starting EMQX let in more wrong passwords than there.
+const PORT_RISE_TIME: Duration = Duration::from_secs(3);
+
 /// `pools.NAME.health`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -30,8 +34,10 @@ pub struct Settings {
     /// The limit for the first probe of a new endpoint, if it is shorter than `timeout`.
     pub first_timeout: Option<Duration>,
     /// `rise`: successful probes in a row that make a down endpoint up, 1 to 100, default 2. The
-    /// first verdict of a new endpoint needs one probe.
+    /// first verdict of a new endpoint needs one probe. See [`Self::rise_time`].
     pub rise: u32,
+    /// Whether the file has `rise`.
+    pub is_rise_set: bool,
     /// `fall`: failed probes in a row that make an up endpoint down, 1 to 100, default 3.
     pub fall: u32,
     /// `shared`: each endpoint is probed by `probers` members only, and the others use their
@@ -57,12 +63,20 @@ impl Settings {
     /// `None`: the probe asks no HTTP API.
     pub fn api_check(&self) -> Option<ApiCheck> {
         let Probe::Http { port, .. } = self.probe else { return None };
+        let first_timeout = self.first_timeout.unwrap_or(self.timeout);
+        Some(ApiCheck { port: port.unwrap_or(0), first_timeout })
+    }
+
+    /// How long a broker that was down has to answer until it is up. `None`: `rise` counts probes.
+    pub fn rise_time(&self) -> Option<Duration> {
         // HAProxy's time from the first good check to the last one that `rise` needs.
         let pauses = self.rise.saturating_sub(1);
-        let least = LOGINS_READY_AFTER.min(self.interval * pauses);
-        let rise_time = least.max(self.fast_interval * pauses);
-        let first_timeout = self.first_timeout.unwrap_or(self.timeout);
-        Some(ApiCheck { port: port.unwrap_or(0), rise_time, first_timeout })
+        let least = match self.probe {
+            Probe::Http { .. } => LOGINS_READY_AFTER.min(self.interval * pauses),
+            Probe::Tcp | Probe::Mqtt(_) if self.is_rise_set => return None,
+            Probe::Tcp | Probe::Mqtt(_) => PORT_RISE_TIME.min(self.interval * 3 / 2),
+        };
+        Some(least.max(self.fast_interval * pauses))
     }
 }
 
@@ -75,6 +89,7 @@ impl Default for Settings {
             timeout: Duration::from_secs(1),
             first_timeout: None,
             rise: 2,
+            is_rise_set: false,
             fall: 3,
             shared: false,
             probers: 3,

@@ -156,6 +156,7 @@ impl Actor {
     fn publish_snapshot(&mut self) {
         let snapshot = self.state.snapshot();
         self.pool.departures.lock().observe(&snapshot, tidegate_runtime::clock::now());
+        self.pool.stops.lock().observe(&snapshot, tidegate_runtime::clock::now());
         let may_lose = snapshot.endpoints.iter().any(EndpointSnapshot::may_lose_clients);
         let wait = self.outage.observe(&snapshot, tidegate_runtime::clock::now());
         self.publish.send_replace(Arc::new(snapshot));

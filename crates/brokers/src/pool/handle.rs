@@ -35,6 +35,8 @@ use tidegate_tier::health::served::{CredentialsKey, FormerClients};
 use tidegate_tier::health::service::{PoolService, SettingsProof};
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use tidegate_tier::joining::logins::{FailingLogins, LoginWatch};
+use tidegate_tier::joining::outage::OutageWait;
+use tidegate_tier::joining::stops::StopSigns;
 use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
 use tidegate_tier::members::view::ClusterView;
 use tidegate_tier::ports::room::PortUsage;
@@ -58,7 +60,7 @@ pub struct Pool {
     pub(super) snapshot: watch::Receiver<Arc<PoolSnapshot>>,
     pub(super) may_lose_clients: watch::Sender<bool>,
     /// Until when clients wait for a broker, while the pool has none.
-    pub(super) outage: watch::Sender<Option<Instant>>,
+    pub(super) outage: watch::Sender<OutageWait>,
     pub(super) changed: Notify,
     /// Clients that wait for capacity at the endpoint chosen for them.
     pub(super) turns: Turns,
@@ -85,6 +87,8 @@ pub struct Pool {
     pub line: Arc<ClientLine>,
     /// What clients have asked the probes.
     pub api_checks: Arc<ApiChecks>,
+    /// The brokers that have just stopped.
+    pub stops: Mutex<StopSigns>,
     /// The brokers that have lost their clients and left DNS.
     pub departures: Mutex<Departures>,
     /// Finds the endpoints that are slower than the others.
@@ -195,9 +199,10 @@ impl Pool {
             events_dropped: AtomicU64::new(0),
             snapshot,
             may_lose_clients: watch::Sender::new(false),
-            outage: watch::Sender::new(None),
+            outage: watch::Sender::default(),
             line: Arc::default(),
             api_checks: Arc::default(),
+            stops: Mutex::default(),
             changed: Notify::new(),
             turns: Turns::default(),
             dual_stack: DualStack::default(),

@@ -37,9 +37,18 @@ impl ClientLine {
     }
 
     /// What tells when the predecessor of a connection leaves, and the end of the wait for it.
-    pub fn predecessor(&self, rank: Rank) -> Option<(CancellationToken, Instant)> {
+    /// See [`ArrivalOrder::predecessor`].
+    pub fn predecessor(
+        &self,
+        rank: Rank,
+        extended_to: Option<Instant>,
+    ) -> Option<(CancellationToken, Instant)> {
         let order = self.order.lock();
-        let (has_left, until) = order.predecessor(rank, Instant::now().into_std())?;
+        let (has_left, until) = order.predecessor(
+            rank,
+            extended_to.map(Instant::into_std),
+            Instant::now().into_std(),
+        )?;
         Some((has_left.clone(), until.into()))
     }
 }

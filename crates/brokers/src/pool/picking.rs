@@ -10,6 +10,7 @@ use tidegate_tier::balance::{PickRefusal, Turn, WAIT_MAX};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::routing::RoutingStanding;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
+use tidegate_tier::joining::stops::TurnTicket;
 use tidegate_tier::members::peer::ReportedHealth;
 
 /// How long a client waits when nothing is eligible, because a first probe may be about to succeed.
@@ -231,14 +232,30 @@ impl Pool {
     /// Until when clients wait for a broker. `None`: the pool has one, or its outage has lasted too
     /// long. The rule is in [`tidegate_tier::joining::outage`].
     pub fn outage_wait(&self) -> Option<tokio::time::Instant> {
-        let until = tokio::time::Instant::from((*self.outage.borrow())?);
+        let until = tokio::time::Instant::from(self.outage.borrow().until?);
         (tokio::time::Instant::now() < until).then_some(until)
     }
 
-    /// Returns when the pool has a broker that clients can try. Cancel-safe.
+    /// See [`tidegate_tier::joining::outage::OutageWait::closed_clients_until`].
+    pub fn closed_clients_until(&self) -> Option<tokio::time::Instant> {
+        self.outage.borrow().closed_clients_until.map(Into::into)
+    }
+
+    /// Returns when the pool has a broker that clients can try, or expects none any longer.
+    /// Cancel-safe.
     pub async fn outage_over(&self) {
         // The pool has the sender, so the channel stays open.
-        let _open = self.outage.subscribe().wait_for(Option::is_none).await.is_ok();
+        let _open = self.outage.subscribe().wait_for(|wait| wait.until.is_none()).await.is_ok();
+    }
+
+    /// Whether a client with a password waits in place of a broker that has just stopped. The rule
+    /// is in [`tidegate_tier::joining::stops`]. With strict affinity, that broker's own clients
+    /// wait for it anyway.
+    pub fn is_turn_of_stopped(&self, ticket: &mut Option<TurnTicket>, now: Instant) -> bool {
+        self.stops.lock().is_turn_of_stopped(ticket, now) && {
+            let settings = self.settings_tx.borrow();
+            settings.thresholds.api_check.is_none() && !settings.is_affinity_strict
+        }
     }
 
     /// Whether the broker's API has closed since the HTTP check last used it. `false` with other

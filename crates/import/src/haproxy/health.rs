@@ -18,6 +18,9 @@ const CONNECT_BYTES_MAX: usize = 65_536;
 /// The default of `inter`. Without `timeout check`, a check may take as long as its interval.
 const INTERVAL_MS: u64 = 2000;
 
+/// HAProxy's default of `rise`. Without that key, tidegate takes as long.
+const DEFAULT_RISE: u64 = 2;
+
 /// The keys of `health` that are the same for all servers. `section`: where its own lines begin.
 pub(super) fn probe(ledger: &WordLedger<'_>, section: SourcePos) -> TomlTable {
     let mut option: Option<&Line<'_>> = None;
@@ -85,9 +88,15 @@ pub(super) fn settings(
     }
     let interval = parameters.take("inter").and_then(time::haproxy).unwrap_or(INTERVAL_MS);
     health.set("timeout", timeouts.of_probe(&health, interval));
-    for name in ["rise", "fall"] {
-        health.set_some(name, parameters.number(name).map(|count| count.min(100)));
+    let [rise, fall] = ["rise", "fall"].map(|name| parameters.number(name).map(|n| n.min(100)));
+    // Without `fastinter`, HAProxy's checks of a rising server are a whole interval apart. Ours at
+    // the MQTT port are not, so the same count would let clients into a starting broker sooner.
+    let is_quicker = !health.has("path") && !health.has("fast_interval");
+    if is_quicker && rise > Some(DEFAULT_RISE) {
+        health.set("fast_interval", time::format(interval.clamp(50, 3_600_000)));
     }
+    health.set_some("rise", rise.filter(|rise| !is_quicker || *rise != DEFAULT_RISE));
+    health.set_some("fall", fall);
     // `check-send-proxy` needs no setting: tidegate's probes always send the pool's PROXY header.
     parameters.take("check-send-proxy");
     parameters.ignore("no-check-send-proxy downinter");

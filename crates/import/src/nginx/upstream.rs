@@ -311,6 +311,9 @@ BROKER_TLS), ("proxy_ssl_alpn", NoteLevel::Todo, "has no counterpart; if the bro
     tls
 }
 
+/// The default `interval` of `health_check`.
+const CHECK_INTERVAL_MS: u64 = 5000;
+
 /// `health_check` of NGINX Plus.
 fn health(settings: &mut TomlTable, check: &Line<'_>) {
     let parameter = |name| scope::parameter(check, name);
@@ -318,11 +321,19 @@ fn health(settings: &mut TomlTable, check: &Line<'_>) {
         settings.set("health.probe", "tcp");
         check.note(NoteLevel::Todo, "health_check mqtt", CHECK_WITHOUT_LOGIN);
     }
-    settings.set_time("health.interval", parameter("interval").and_then(time::nginx));
-    for (name, key) in [("passes", "health.rise"), ("fails", "health.fall")] {
-        let count = parameter(name).and_then(|count| count.parse::<u64>().ok());
-        settings.set_some(key, count.map(|count| count.clamp(1, 100)));
+    let interval = parameter("interval").and_then(time::nginx);
+    settings.set_time("health.interval", interval);
+    let [passes, fails] =
+        ["passes", "fails"].map(|name| Some(parameter(name)?.parse::<u64>().ok()?.clamp(1, 100)));
+    // Our checks of a rising broker follow each other more quickly by default, so the same count
+    // would let clients into a starting broker sooner.
+    if passes > Some(1) {
+        let interval = interval.or(Some(CHECK_INTERVAL_MS));
+        settings.set_time("health.interval", interval);
+        settings.set_time("health.fast_interval", interval);
     }
+    settings.set_some("health.rise", passes);
+    settings.set_some("health.fall", fails);
     check.carry(0..1);
     scope::ignore_parameters(check, "jitter mandatory persistent");
     if check.words.iter().any(|word| is_listed("match=* port=* uri=*", word)) {

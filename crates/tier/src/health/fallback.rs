@@ -48,6 +48,9 @@ pub enum PoolHealth {
     /// The endpoint takes no clients.
     #[default]
     Down,
+    /// The endpoint was down, and has begun to answer. The fallback does not start meanwhile, or
+    /// the time for which a broker has to answer would turn a short restart into an outage.
+    Returning,
     /// The endpoint's first probe has not ended. That neither starts nor ends a fallback.
     Unproven,
     /// The endpoint is a last resort, such as one that leaves its probes unanswered.
@@ -65,6 +68,7 @@ impl PoolHealth {
             EndpointState::Up | EndpointState::Degraded | EndpointState::HalfOpen => Self::Up,
             _ if endpoint.last_resort => Self::Doubtful,
             EndpointState::Unproven => Self::Unproven,
+            _ if endpoint.is_returning() => Self::Returning,
             _ => Self::Down,
         };
         endpoints.iter().map(of_one).max().unwrap_or_default()
@@ -186,12 +190,17 @@ impl FallbackState {
         health: PoolHealth,
         times: FallbackTimes,
     ) -> FallbackPhase {
-        self.health = health;
+        let before = std::mem::replace(&mut self.health, health);
+        if self.phase == FallbackPhase::Own && before == PoolHealth::Returning && health > before {
+            // The clients that have waited for this broker need a moment to get in.
+            self.record_served(now);
+        }
         let phase = match self.phase {
             FallbackPhase::Own => {
-                let is_down = self.has_lasted(health == PoolHealth::Down, times.after, now);
+                let is_down = self.has_lasted(health <= PoolHealth::Returning, times.after, now);
                 let is_unserved = self.unserved_for(now) >= times.after;
-                if is_down || is_unserved && health != PoolHealth::Working {
+                let is_spared = matches!(health, PoolHealth::Returning | PoolHealth::Working);
+                if (is_down || is_unserved) && !is_spared {
                     FallbackPhase::Fallback
                 } else {
                     FallbackPhase::Own

@@ -68,6 +68,20 @@ fn clients_that_wait_or_fail_start_no_fallback_while_a_broker_works() {
 }
 
 #[test]
+fn a_broker_that_has_begun_to_answer_delays_the_fallback_only_while_it_answers() {
+    for (then, expected) in [(PoolHealth::Down, Fallback), (PoolHealth::Up, Own)] {
+        let mut pool = Fixture::new(PoolHealth::Down);
+        let waiting = [pool.request(1, "one"), pool.request(2, "two")];
+        assert_eq!(pool.run(4, &waiting), Own);
+        pool.health = PoolHealth::Returning;
+        assert_eq!(pool.run(3, &waiting), Own);
+        pool.health = then;
+        assert_eq!(pool.run(1, &waiting), expected);
+        assert_eq!(pool.run(5, &waiting), Fallback);
+    }
+}
+
+#[test]
 fn a_denial_neither_passes_a_trial_nor_fails_it() {
     let mut pool = Fixture::on_trial();
     assert!(pool.state.needs_trial_client(pool.now, TIMES));

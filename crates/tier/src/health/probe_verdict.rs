@@ -12,6 +12,8 @@ use std::time::Duration;
 pub struct Thresholds {
     /// Successful probes that make a down endpoint up, at least 1.
     pub rise: u32,
+    /// How long a down endpoint has to answer until it is up. This replaces `rise`.
+    pub rise_time: Option<Duration>,
     /// Failed probes that make an up endpoint down, at least 1.
     pub fall: u32,
     /// See [`restart_time`](crate::joining::failover::restart_time).
@@ -25,8 +27,6 @@ pub struct Thresholds {
 pub struct ApiCheck {
     /// The API's port, for messages. 0: the endpoint's own port, so that no start is seen.
     pub port: u16,
-    /// How long the API must have answered until a down endpoint is up. This replaces `rise`.
-    pub rise_time: Duration,
     /// The longest time that the first probe of an endpoint takes.
     pub first_timeout: Duration,
 }
@@ -34,7 +34,7 @@ pub struct ApiCheck {
 impl Thresholds {
     /// Only the numbers count.
     pub const fn new(rise: u32, fall: u32) -> Self {
-        Self { rise, fall, restart_time: Duration::ZERO, api_check: None }
+        Self { rise, rise_time: None, fall, restart_time: Duration::ZERO, api_check: None }
     }
 }
 

@@ -84,6 +84,8 @@ pub struct EndpointSnapshot {
     pub since: Instant,
     /// When the state ends by itself, as an ejection does.
     pub until: Option<Instant>,
+    /// When the endpoint will be up, if it is down and has begun to answer at its MQTT port.
+    pub rises_at: Option<Instant>,
     /// The reason, for messages, without times, which [`EndpointSnapshot::explain`] adds. Empty
     /// when up.
     pub why: String,
@@ -139,6 +141,7 @@ impl EndpointSnapshot {
             state,
             since,
             until: None,
+            rises_at: None,
             why: String::new(),
             failure: None,
             first_up_at: None,
@@ -204,6 +207,11 @@ impl EndpointSnapshot {
     pub const fn serves(&self) -> bool {
         !matches!(self.state, EndpointState::Unproven)
             && !matches!(self.eligibility(), Eligibility::Closed)
+    }
+
+    /// Whether the endpoint is about to take clients again.
+    pub const fn is_returning(&self) -> bool {
+        self.rises_at.is_some() && !self.drain
     }
 
     /// Why the endpoint is in its state, and for how long: "for 3 min: connection refused", "for

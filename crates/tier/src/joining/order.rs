@@ -84,9 +84,17 @@ impl<S> ArrivalOrder<S> {
 
     /// The connection for which this one has to wait, and until when at most. It is the nearest, so
     /// that each departure wakes only the next. Ask again after that.
-    pub fn predecessor(&self, rank: Rank, now: Instant) -> Option<(&S, Instant)> {
+    ///
+    /// `extended_to`: closed clients have until then, because a broker has begun to answer.
+    pub fn predecessor(
+        &self,
+        rank: Rank,
+        extended_to: Option<Instant>,
+        now: Instant,
+    ) -> Option<(&S, Instant)> {
         let (earlier, signal) = self.holders.range(..rank).next_back()?;
-        let until = earlier.arrived + HOLD_UP_MAX;
+        let usual = earlier.arrived + HOLD_UP_MAX;
+        let until = extended_to.map_or(usual, |extended| extended.max(usual));
         (earlier.client == rank.client && now < until).then_some((signal, until))
     }
 }
@@ -106,7 +114,7 @@ mod tests {
         let [second, first, twin] = [(2, "second"), (1, "first"), (2, "twin")]
             .map(|(seconds, name)| order.enter(rank("meter", seconds), name));
         let ahead = |order: &ArrivalOrder<&'static str>, rank| {
-            order.predecessor(rank, at(3)).map(|(name, _)| *name)
+            order.predecessor(rank, None, at(3)).map(|(name, _)| *name)
         };
         let expected = [None, Some("first"), Some("second"), Some("twin")];
         assert_eq!([first, second, twin, rank("meter", 2)].map(|one| ahead(&order, one)), expected);
@@ -131,13 +139,15 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_holds_up_others_for_ten_seconds_at_most() {
+    fn a_connection_holds_up_others_for_ten_seconds_or_while_it_waits_for_a_broker_that_answers() {
         let start = start();
         let at = |ms| start + Duration::from_millis(ms);
         let rank = |ms| Rank::new(ClientKey::of("meter").unwrap(), at(ms));
         let mut order = ArrivalOrder::default();
         order.enter(rank(0), ());
-        assert_eq!(order.predecessor(rank(5000), at(9999)), Some((&(), at(10_000))));
-        assert_eq!(order.predecessor(rank(5000), at(10_000)), None);
+        assert_eq!(order.predecessor(rank(5000), None, at(9999)), Some((&(), at(10_000))));
+        assert_eq!(order.predecessor(rank(5000), None, at(10_000)), None);
+        let extended = order.predecessor(rank(5000), Some(at(12_000)), at(10_000));
+        assert_eq!(extended, Some((&(), at(12_000))));
     }
 }

@@ -12,9 +12,11 @@ async fn pick_before(result: Option<ProbeResult>, asks_api: bool) -> (bool, u128
 async fn pick_at_age(age: Duration, result: Option<ProbeResult>, asks_api: bool) -> (bool, u128) {
     let fixture = Fixture::up(0, settings()).await;
     let first_timeout = Duration::from_secs(2);
-    let api_check =
-        asks_api.then_some(ApiCheck { port: 18083, rise_time: Duration::ZERO, first_timeout });
-    fixture.pool.reconfigure(settings(), Thresholds { api_check, ..Thresholds::new(2, 3) });
+    let api_check = asks_api.then_some(ApiCheck { port: 18083, first_timeout });
+    let rise_time = asks_api.then_some(Duration::ZERO);
+    fixture
+        .pool
+        .reconfigure(settings(), Thresholds { api_check, rise_time, ..Thresholds::new(2, 3) });
     fixture.resolve(1).await;
     sleep_until(Instant::now() + age).await;
     let began = Instant::now();

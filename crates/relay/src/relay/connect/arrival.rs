@@ -70,6 +70,7 @@ impl ClientArrival {
     /// See [`ClientLine::predecessor`].
     pub(super) fn predecessor(
         &self,
+        pool: &Pool,
         key: impl FnOnce() -> Option<ClientKey>,
     ) -> Option<(CancellationToken, Instant)> {
         if !self.line.is_any() {
@@ -79,6 +80,6 @@ impl ClientArrival {
             Standing::HoldsUp(place) => place.rank(),
             Standing::Open | Standing::Aside => Rank::new(key()?, self.at.into_std()),
         };
-        self.line.predecessor(rank)
+        self.line.predecessor(rank, pool.closed_clients_until())
     }
 }

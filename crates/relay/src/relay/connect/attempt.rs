@@ -65,12 +65,10 @@ impl<D: Dialer> Attempt<'_, D> {
         let SearchingClient { pool, settings, .. } = self.searcher;
         let unread = |kind: ConnectFailure| (AttemptEnd::before_connect(kind), kind.into());
         let opened = self.open(limits).await;
-        if matches!(opened, Err(ConnectFailure::TcpRefused)) {
-            pool.api_checks.record_stop(self.started.into_std());
-        }
+        let may_be_stopping = self.record_opening(opened.as_ref().err());
         let mut link = opened.map_err(unread)?;
         let mut waited = Duration::ZERO;
-        if limits.attempts.has_met_closed_port() || pool.api_checks.are_for_all(self.started) {
+        if limits.attempts.has_met_closed_port() || may_be_stopping {
             // Boxed because hardly any client waits there.
             waited = Box::pin(self.check_api(&mut limits.attempts)).await.map_err(unread)?;
         }
@@ -117,6 +115,18 @@ impl<D: Dialer> Attempt<'_, D> {
             upgraded?;
         }
         Ok(link)
+    }
+
+    /// Returns whether the pool's brokers may be stopping.
+    fn record_opening(&self, failure: Option<&ConnectFailure>) -> bool {
+        let started = self.started.into_std();
+        let mut stops = self.searcher.pool.stops.lock();
+        match failure {
+            None => stops.record_reached(self.endpoint, started),
+            Some(ConnectFailure::TcpRefused) => stops.record_refused(self.endpoint, started),
+            Some(_) => {}
+        }
+        stops.are_recent(started)
     }
 
     /// A broker whose API has closed stops or starts, and counts as one that refuses connections.

@@ -21,6 +21,7 @@ use tidegate_tier::joining::failover::{
 };
 use tidegate_tier::joining::logins::FAILED_AFTER;
 use tidegate_tier::joining::order::LAST_CHANCE;
+use tidegate_tier::joining::stops::{TurnTicket, turn_wait};
 use tokio::time::Instant;
 
 type SearchResult<L> = Result<FoundBroker<L>, JoinRefusal>;
@@ -63,6 +64,7 @@ pub(crate) struct BrokerSearch<'a, D: Dialer> {
     current: Option<(Slot, Instant)>,
     /// Why the pool had no broker.
     pick_error: Option<PickError>,
+    ticket: Option<TurnTicket>,
 }
 
 impl<'a, D: Dialer> BrokerSearch<'a, D> {
@@ -81,6 +83,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             suspects: Vec::new(),
             current: None,
             pick_error: None,
+            ticket: None,
         }
     }
 
@@ -184,11 +187,18 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     }
 
     /// Returns whether the search goes on.
-    async fn wait_out_outage(&mut self, until: Instant) -> bool {
+    async fn wait_out_outage(&mut self, mut until: Instant) -> bool {
         let SearchingClient { pool, goodbyes, origin, connection, .. } = *self.searcher;
         self.searcher.enter(SearchStage::Queued);
         report_unserved(&goodbyes.returns, origin, connection);
-        let is_over = self.searcher.wait_for(pool.outage_over(), until, self.end_if_closed).await;
+        let is_over = loop {
+            if self.searcher.wait_for(pool.outage_over(), until, self.end_if_closed()).await {
+                break true;
+            }
+            // A broker may have begun to answer meanwhile.
+            let Some(later) = self.outage_wait() else { break false };
+            until = later;
+        };
         self.limits.attempts.start_over();
         self.next_round();
         is_over || self.limits.attempts.outlasts_stall
@@ -211,7 +221,13 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     /// The end of the time in which the client may begin an attempt.
     fn last_start(&self) -> Instant {
         let deadline = self.limits.deadline;
-        if self.searcher.is_connected() { deadline } else { deadline.min(self.end_if_closed) }
+        if self.searcher.is_connected() { deadline } else { deadline.min(self.end_if_closed()) }
+    }
+
+    /// The same for a client that has closed, without regard to `join_timeout`.
+    fn end_if_closed(&self) -> Instant {
+        let of_pool = self.searcher.pool.closed_clients_until();
+        of_pool.map_or(self.end_if_closed, |until| until.max(self.end_if_closed))
     }
 
     /// Tries the brokers. In a pool with a fallback, the client then stays until a broker is back
@@ -258,6 +274,10 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                 self.limits.deadline += now.elapsed();
                 continue;
             }
+            if let Some(until) = self.wait_for_stopped_broker(now) {
+                self.searcher.dialer.sleep_until(until).await;
+                continue;
+            }
             match self.pick().await {
                 Ok((slot, endpoint)) => {
                     let started = Instant::now();
@@ -287,11 +307,23 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     /// `None`: no earlier connection of the client's id holds it up.
     fn wait_for_predecessor(&self, now: Instant) -> Option<impl Future<Output = ()> + use<'a, D>> {
         let searcher = self.searcher;
-        let (has_left, until) = searcher.arrival.predecessor(|| searcher.client_key())?;
-        let last_chance = self.end_if_closed - LAST_CHANCE;
+        let (has_left, until) =
+            searcher.arrival.predecessor(searcher.pool, || searcher.client_key())?;
+        let last_chance = self.end_if_closed() - LAST_CHANCE;
         (now < last_chance || searcher.is_connected()).then_some(async move {
             searcher.wait_for(has_left.cancelled(), until, last_chance).await;
         })
+    }
+
+    /// Until when the client waits because it has the turn of a broker that has just stopped.
+    fn wait_for_stopped_broker(&mut self, now: Instant) -> Option<Instant> {
+        let SearchingClient { pool, credentials, arrival, join_timeout, .. } = *self.searcher;
+        let until = arrival.at + turn_wait(join_timeout);
+        let waits = credentials.is_some()
+            && now < until
+            && !self.limits.attempts.was_refused()
+            && pool.is_turn_of_stopped(&mut self.ticket, now.into_std());
+        waits.then_some(until)
     }
 
     fn is_waiting(&self) -> bool {

@@ -92,8 +92,10 @@ impl Candidate {
         }
         self.record_probe(&result, now);
         let was_down = self.is_down();
-        if let Some(check) = thresholds.api_check {
-            if let Some(result) = self.start.probed(result, self.health.verdict(), check, now) {
+        if let Some(rise_time) = thresholds.rise_time {
+            let verdict = self.health.verdict();
+            let counted = self.start.probed(result, verdict, rise_time, thresholds.api_check, now);
+            if let Some(result) = counted {
                 self.judge(result, Thresholds { rise: 1, ..thresholds }, now);
             }
         } else {
@@ -188,13 +190,24 @@ impl Candidate {
         self.health.is_rising() || self.start.is_rising()
     }
 
-    /// Another endpoint is up again and no other takes clients: one successful probe is enough,
-    /// except with the HTTP check.
-    pub(super) fn rise_with_others(&mut self, now: Instant) {
-        if !self.vanished && self.health.is_rising() {
+    /// Another endpoint is up again and no other takes clients. Where `rise` counts probes, one
+    /// successful probe is enough. The time for which a broker has to answer is never shortened.
+    pub(super) fn rise_with_others(&mut self, thresholds: Thresholds, now: Instant) {
+        if self.vanished {
+            return;
+        }
+        if self.health.is_rising() {
             self.health.rise();
             self.end_outage(now);
+        } else if let Some(early) = self.start.early_answer.take() {
+            self.probed(early.result, thresholds, now);
         }
+    }
+
+    /// When the broker will be up, if it has begun to answer at its MQTT port and goes on doing so.
+    pub(super) fn rises_at(&self, cause: Cause) -> Option<Instant> {
+        let early = self.start.early_answer.as_ref().filter(|_| cause == Cause::Probes)?;
+        Some(early.rises_at)
     }
 
     /// Whether most other members report it as down.
@@ -313,6 +326,7 @@ impl Candidate {
             || self.why(cause) != view.why
             || self.failure(cause) != view.failure
             || self.until(cause) != view.until
+            || self.rises_at(cause) != view.rises_at
             || drained != view.drain
             || self.is_spare_address != view.is_spare_address
             || self.shows_silence(cause) != view.is_silent
@@ -367,6 +381,7 @@ impl Candidate {
         let is_silent = self.shows_silence(cause);
         let (is_dead, used_as) = (self.is_dead(cause), self.used_as(cause));
         let failure = self.failure(cause);
+        let rises_at = self.rises_at(cause);
         let is_evacuating = self.is_evacuating_for_most();
         let view = &mut self.view;
         self.cause = cause;
@@ -388,6 +403,7 @@ impl Candidate {
         view.why = why;
         view.failure = failure;
         view.until = until;
+        view.rises_at = rises_at;
         view.drain = drained;
         view.is_spare_address = self.is_spare_address;
         view.reported_health = reported_health;

@@ -237,6 +237,12 @@ impl PoolState {
             thresholds.restart_time = Duration::ZERO;
         }
         let was_down = self.candidates.get(&id).is_some_and(Candidate::is_down);
+        let is_rising = self.candidates.get(&id).is_some_and(Candidate::is_rising);
+        // Its first answer has had the others probed, so they have begun to answer a moment later.
+        // Wait for that moment, or all waiting clients would go to this one.
+        if is_rising && thresholds.api_check.is_none() && self.leads_others_back(id) {
+            thresholds.rise_time = thresholds.rise_time.map(|time| time + RECHECK_GAP);
+        }
         let has_changed =
             self.update_candidate(id, |candidate| candidate.probed(result, thresholds, now));
         if !was_down {
@@ -248,7 +254,7 @@ impl PoolState {
         self.is_any_rising |= found.is_some_and(Candidate::is_rising);
         if found.is_some_and(|found| !found.is_down()) && !self.has_other_usable(id) {
             for candidate in self.candidates.values_mut() {
-                candidate.rise_with_others(now);
+                candidate.rise_with_others(self.settings.thresholds, now);
             }
         }
         has_changed || self.is_any_rising
@@ -265,6 +271,12 @@ impl PoolState {
         let is_sticky = self.settings.is_affinity_strict && next.is_some();
         Destination::of(is_sticky, priority.into(), next) != Destination::SamePriority
             && !self.settings.thresholds.restart_time.is_zero()
+    }
+
+    /// Whether no other endpoint takes clients, and one has begun to answer.
+    fn leads_others_back(&self, id: EndpointId) -> bool {
+        let mut others = self.candidates.iter().filter(|(other, _)| **other != id);
+        others.any(|(_, other)| other.is_rising()) && !self.has_other_usable(id)
     }
 
     fn has_other_usable(&self, id: EndpointId) -> bool {

@@ -1,11 +1,12 @@
-//! With the HTTP check, keeps a broker down until it has started.
+//! Keeps a broker down until it has started.
 //!
 //! EMQX opens its MQTT port first, then its API, and may check passwords only a moment after that.
 //! Until then it accepts every login, or denies every one. So there are two rules:
 //!
-//! 1. An API that refuses connections beside an open MQTT port is a start. For [`START_TIME`], the
-//!    broker is down and no last resort. A timeout is no start, because a running broker has those.
-//! 2. A broker that was down rises no sooner than behind HAProxy.
+//! 1. With the HTTP check, an API that refuses connections beside an open MQTT port is a start. For
+//!    [`START_TIME`], the broker is down and no last resort. A timeout is no start, because a
+//!    running broker has those.
+//! 2. With any check, a broker that was down rises no sooner than behind HAProxy.
 
 use crate::event::ProbeResult;
 use crate::health::probe_verdict::ApiCheck;
@@ -62,8 +63,12 @@ enum Rise {
     #[default]
     NotNeeded,
     Needed,
-    /// The API has given good answers without a break.
+    /// The broker has given good answers without a break.
     AnsweringSince(Instant),
+}
+
+const fn is_good(result: &ProbeResult) -> bool {
+    matches!(result, ProbeResult::Up(_) | ProbeResult::Accepted(_))
 }
 
 impl Rise {
@@ -73,19 +78,29 @@ impl Rise {
             ReportedHealth::Up | ReportedHealth::Unproven => false,
             _ => !matches!(self, Self::NotNeeded),
         };
-        match (self, result) {
+        match self {
             _ if !is_needed => Self::NotNeeded,
-            (Self::AnsweringSince(_), ProbeResult::Up(_)) => self,
-            (_, ProbeResult::Up(_)) => Self::AnsweringSince(now),
-            _ => Self::Needed,
+            _ if !is_good(result) => Self::Needed,
+            Self::AnsweringSince(_) => self,
+            Self::NotNeeded | Self::Needed => Self::AnsweringSince(now),
         }
     }
+}
+
+/// A good answer at the MQTT port that has come too early to count.
+#[derive(Clone, Debug)]
+pub(super) struct EarlyAnswer {
+    pub(super) result: ProbeResult,
+    /// From then on, such an answer makes the broker up.
+    pub(super) rises_at: Instant,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct BrokerStart {
     start: Start,
     rise: Rise,
+    /// The result of the last probe, if it is one. Always `None` with the HTTP check.
+    pub(super) early_answer: Option<EarlyAnswer>,
     /// The last failure had a cause of its own, such as an error status or a host that is gone.
     has_other_failure: bool,
     /// When a wait ends, so that a probe would change the verdict.
@@ -99,22 +114,28 @@ impl BrokerStart {
         &mut self,
         result: ProbeResult,
         verdict: ReportedHealth,
-        check: ApiCheck,
+        rise_time: Duration,
+        api_check: Option<ApiCheck>,
         now: Instant,
     ) -> Option<ProbeResult> {
         if result == ProbeResult::Refused {
             *self = Self::default();
         }
-        self.start = self.start.after(&result, now);
+        self.start = api_check.map_or(Start::Unseen, |_| self.start.after(&result, now));
         self.rise = self.rise.after(&result, verdict, now);
         self.probe_at = self.start.until();
-        match (&result, self.rise) {
-            (_, Rise::AnsweringSince(since)) if now < since + check.rise_time => {
-                self.probe_at = Some(since + check.rise_time);
+        self.early_answer = None;
+        match (&result, self.rise, api_check) {
+            (_, Rise::AnsweringSince(since), _) if now < since + rise_time => {
+                let rises_at = since + rise_time;
+                self.probe_at = Some(rises_at);
+                self.early_answer = api_check.is_none().then_some(EarlyAnswer { result, rises_at });
                 return None;
             }
-            (ProbeResult::Up(_), _) => *self = Self::default(),
-            (ProbeResult::PortOnly(_) | ProbeResult::Silent(_), _) if self.keeps_down() => {
+            _ if is_good(&result) => *self = Self::default(),
+            (ProbeResult::PortOnly(_) | ProbeResult::Silent(_), _, Some(check))
+                if self.keeps_down() =>
+            {
                 self.has_other_failure = false;
                 let why = format!("starting, or port {} is closed", check.port);
                 return Some(ProbeResult::Down(why));

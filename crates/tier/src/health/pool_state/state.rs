@@ -14,6 +14,7 @@
 //! | `vanished` | fact | discovery no longer lists it | none | discovery |
 //! | `down` | fact | its probes fail | none; last resort if its port accepts | `probe_verdict` |
 //! | `down` | fact | its MQTT port is open, and its API is not yet | none, for a minute at most | `start` |
+//! | `down` | fact | it was down, and has answered for too short a time | none | `start` |
 //! | `draining` | order, fact | an operator drains it, or it evacuates | none; last resort if only others see that | orders, probes |
 //! | `full` | fact | it refuses the probe as full | last resort | `probe_verdict` |
 //! | `degraded` | fact | it is cut off from its cluster, or its API is closed | last resort | `routing`, probes |
@@ -168,6 +169,9 @@ impl Candidate {
         let peers = &self.peers;
         match cause {
             Cause::Vanished => "no longer in discovery's answer".to_owned(),
+            Cause::Probes if self.rises_at(cause).is_some() => {
+                "answers again, but may still be starting".to_owned()
+            }
             Cause::Probes | Cause::Evacuating | Cause::Full | Cause::PortOnly => {
                 self.health.why().to_owned()
             }

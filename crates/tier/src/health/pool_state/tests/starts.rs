@@ -1,26 +1,26 @@
-//! A broker with an HTTP check starts, and its MQTT port opens before its API.
+//! A broker starts, and its MQTT port opens before its API and its logins.
 
 use super::*;
 use crate::health::failure_kind::FailureKind;
 use crate::health::probe_verdict::ApiCheck;
 
-const CHECK: ApiCheck = ApiCheck {
-    port: 18083,
-    rise_time: Duration::from_secs(2),
-    first_timeout: Duration::from_secs(2),
-};
+const CHECK: ApiCheck = ApiCheck { port: 18083, first_timeout: Duration::from_secs(2) };
+const API_RISE_TIME: Duration = Duration::from_secs(2);
+const PORT_RISE_TIME: Duration = Duration::from_secs(3);
 
 /// A pool whose brokers have had no probe yet.
 fn pool(brokers: u8, api_check: Option<ApiCheck>) -> Fixture {
     let mut fixture = Fixture::up(0);
     fixture.state.settings.thresholds.api_check = api_check;
+    fixture.state.settings.thresholds.rise_time =
+        Some(if api_check.is_some() { API_RISE_TIME } else { PORT_RISE_TIME });
     let traffic = |index| EndpointTraffic { listed: true, ..EndpointTraffic::zero(id(index)) };
     fixture.traffic.extend((1..=brokers).map(traffic));
     fixture.resolve(brokers);
     fixture
 }
 
-/// Results: `u` up, `r` refused, `p` only the MQTT port is open, `s` the API is silent, `d` the
+/// Results: `u` up, `a` a login is accepted, `r` refused, `p` only the MQTT port is open, `s` the API is silent, `d` the
 /// broker evacuates, `e` an error or a connect that times out. `,` is a second without a probe, and
 /// `.` half a minute.
 ///
@@ -34,6 +34,7 @@ fn play(fixture: &mut Fixture, broker: u8, results: &str) -> String {
             ',' => fixture.advance(1),
             '.' => fixture.advance(30),
             'u' => fixture.probe(broker, ProbeResult::Up(Duration::from_millis(1))),
+            'a' => fixture.probe(broker, ProbeResult::Accepted(Duration::from_millis(1))),
             'r' => fixture.probe(broker, ProbeResult::Refused),
             'p' => fixture.probe(broker, ProbeResult::PortOnly(why)),
             's' => fixture.probe(broker, ProbeResult::Silent(why)),
@@ -135,7 +136,7 @@ fn brokers_that_return_together_are_probed_together() {
     play(&mut fixture, 2, "p");
     assert_eq!(fixture.probe(1, ProbeResult::Up(Duration::ZERO)).recheck, [id(2)]);
     play(&mut fixture, 2, "u");
-    assert_eq!(fixture.state.next_timer(), Some(fixture.now + CHECK.rise_time));
+    assert_eq!(fixture.state.next_timer(), Some(fixture.now + API_RISE_TIME));
     assert_eq!(fixture.advance(2).recheck, [id(1), id(2)]);
     assert_eq!(fixture.advance(1).recheck, []);
 }
@@ -176,5 +177,48 @@ fn a_reload_to_a_probe_that_asks_no_api_ends_a_start() {
     let mut fixture = pool(1, Some(CHECK));
     play(&mut fixture, 1, "p");
     fixture.state.settings.thresholds.api_check = None;
-    assert_eq!(play(&mut fixture, 1, "uu"), "XU");
+    assert_eq!(play(&mut fixture, 1, "u,,u"), "XXXU");
+}
+
+#[test]
+fn a_broker_that_was_down_has_to_answer_at_its_port_for_the_whole_time() {
+    for (results, expected) in [
+        ("u", "U"),
+        ("urru", "UUUU"),
+        ("ruuuu,,u,u", "XXXXXXXXXU"),
+        ("raa,,u,a", "XXXXXXXU"),
+        ("eu,,ru,,u,u", "XXXXXXXXXXU"),
+    ] {
+        assert_eq!(play(&mut pool(1, None), 1, results), expected, "{results}");
+    }
+}
+
+#[test]
+fn a_broker_that_has_begun_to_answer_says_so_and_is_probed_when_its_time_is_over() {
+    let mut fixture = pool(1, None);
+    play(&mut fixture, 1, "ru");
+    let view = view_of(&fixture.state, id(1));
+    assert_eq!(view.rises_at, Some(fixture.now + PORT_RISE_TIME));
+    assert_eq!(view.why, "answers again, but may still be starting");
+    assert_eq!(fixture.advance(3).recheck, [id(1)]);
+    play(&mut fixture, 1, "r");
+    assert_eq!(view_of(&fixture.state, id(1)).rises_at, None);
+}
+
+#[test]
+fn ports_that_open_together_rise_together_and_one_that_opens_later_has_its_own_time() {
+    let mut fixture = pool(3, None);
+    for broker in 1..=3 {
+        play(&mut fixture, broker, "r");
+    }
+    play(&mut fixture, 1, "u");
+    fixture.now += Duration::from_millis(30);
+    play(&mut fixture, 2, "u,");
+    play(&mut fixture, 3, "u,,");
+    assert_eq!(play(&mut fixture, 1, "u"), "X");
+    fixture.now += RECHECK_GAP;
+    play(&mut fixture, 1, "u");
+    let states = [1, 2, 3].map(|broker| view_of(&fixture.state, id(broker)).state);
+    assert_eq!(states, [EndpointState::Up, EndpointState::Up, EndpointState::Down]);
+    assert_eq!(play(&mut fixture, 3, "u,u"), "XXU");
 }
