@@ -232,7 +232,7 @@ impl Control {
         let (mut stored, unreadable) = file.as_ref().map(OrderFile::read).unwrap_or_default();
         stored.orders.extend(inherited.orders);
         let orders = Orders::new(&config.instance.name, Vec::new(), system_clock());
-        orders.restore(stored.orders, &stored.lifted);
+        orders.restore(stored);
         let names = self.start_name_server(pools, &assembly.pool_deps)?;
         let link = assembly.cluster_link(orders);
         let members = self.old_process.is_some().then_some(inherited.members);

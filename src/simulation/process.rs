@@ -45,7 +45,7 @@ use tidegate_runtime::clock::system_clock;
 use tidegate_runtime::metrics::Metrics;
 use tidegate_runtime::orders::Orders;
 use tidegate_runtime::tasks::Tasks;
-use tidegate_tier::orders::lifted::LiftedOrders;
+use tidegate_tier::orders::book::StoredOrders;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -442,10 +442,8 @@ impl Process {
         let tasks = Tasks::default().on(self.threads.control.clone());
         let old_member = self.upgrader.join_as_old_process(tasks).await.unwrap();
         *self.bound.lock() = Some(old_member.cluster.addr());
-        starting
-            .link
-            .orders
-            .restore(Vec::clone(&self.upgrader.link.orders.now().all), &LiftedOrders::default());
+        let orders = Vec::clone(&self.upgrader.link.orders.now().all);
+        starting.link.orders.restore(StoredOrders { orders, ..StoredOrders::default() });
         let members = self.upgrader.members(Some(&old_member));
         let overlap = CountOverlap::new(members.len() + 1, self.upgrader.tasks.clone());
         let new = Arc::new(starting.join(number, Some(members)).await);

@@ -579,6 +579,35 @@ async fn drains_outlive_a_restart_of_all_and_are_listed_with_their_end_and_reaso
 }
 
 #[tokio::test]
+async fn a_drain_outlives_eight_days_without_power_and_reaches_a_member_without_a_file() {
+    let (brokers, pool) = fakes(2).await;
+    let mut tier = Tier::start(&pool, 2).await;
+    tier.command(0, &["drain", &brokers[0].addr().to_string()]).await;
+    let [file, other] =
+        ["lb-0", "lb-1"].map(|name| tier.folder.path().join(format!("{name}.orders.json")));
+    wait::until("the drain is stored", || file.exists() && other.exists()).await;
+    tier.kill(0);
+    tier.kill(1);
+    let mut stored: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    for time in ["/saved_ms", "/orders/0/word/stamp_ms"] {
+        let time = stored.pointer_mut(time).unwrap();
+        *time = (time.as_u64().unwrap() - 8 * 86_400_000).into();
+    }
+    std::fs::remove_file(&file).unwrap();
+    std::fs::remove_file(&other).unwrap();
+    tier.spawn(1, |_| {});
+    tier.wait_eligible(1, 2).await;
+    std::fs::write(&file, stored.to_string()).unwrap();
+    tier.spawn(0, |_| {});
+    for index in 0..2 {
+        tier.wait_eligible(index, 1).await;
+    }
+    let copy =
+        file.with_extension(format!("json.old-{}", stored["saved_ms"].as_u64().unwrap() / 1000));
+    wait::until("a copy of the old file", || copy.exists()).await;
+}
+
+#[tokio::test]
 async fn max_connections_holds_for_the_whole_tier() {
     let (brokers, pool) = fakes(2).await;
     let tier = Tier::start(&format!("{pool}max_connections = 2"), 2).await;

@@ -387,6 +387,11 @@ impl Core {
                     announcer::log_duplicate_name(self.protocol.own_record(), duplicate);
                 }
                 ProtocolEvent::OwnName => self.transport.stats.reject(RejectReason::Name),
+                ProtocolEvent::OrdersReplaced(member) => tidegate_runtime::warn!(
+                    %member,
+                    "the stored runtime overrides were older than a week, so those of a running instance replace them; \
+                     a copy of the old file stays beside it"
+                ),
                 ProtocolEvent::TableFull => self.transport.stats.reject(RejectReason::Full),
             }
         }

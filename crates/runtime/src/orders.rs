@@ -9,8 +9,7 @@ use crate::clock::{WallClock, now, unix_ms};
 use crate::timers;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_tier::orders::book::{OrderBook, OrdersView};
-use tidegate_tier::orders::lifted::LiftedOrders;
+use tidegate_tier::orders::book::{OrderBook, OrdersView, StoredOrders};
 use tidegate_tier::orders::{Order, OrderEntry, OrderLimitError, OrderSubject};
 use tokio::sync::{Notify, watch};
 
@@ -40,8 +39,8 @@ impl Orders {
     }
 
     /// Adds what was stored before a restart.
-    pub fn restore(&self, former: Vec<Order>, lifted: &LiftedOrders) {
-        self.0.book.restore(former, lifted, unix_ms(&self.0.clock));
+    pub fn restore(&self, stored: StoredOrders) {
+        self.0.book.restore(stored, unix_ms(&self.0.clock));
         self.publish();
     }
 

@@ -1,7 +1,8 @@
 //! Stores operators' orders in a file, so that they survive a restart of all instances at once.
 //! Each member stores the orders of all.
 //!
-//! A file that cannot be read is never overwritten, because its orders may exist nowhere else.
+//! A file that cannot be read is never overwritten, because its orders may exist nowhere else. For
+//! the same reason, a copy stays of one that is so old that other members' orders may replace it.
 
 use crate::config::Config;
 use crate::running::folders::folder;
@@ -14,7 +15,8 @@ use std::time::Duration;
 use tidegate_runtime::clock::wall_ms;
 use tidegate_runtime::files::{self, LIST_BYTES_MAX};
 use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
-use tidegate_tier::orders::book::OrdersView;
+use tidegate_tier::orders::book::{OrdersView, StoredOrders};
+use tidegate_tier::orders::freshness::{Downtime, Freshness};
 use tidegate_tier::orders::lifted::LiftedOrders;
 use tidegate_tier::orders::{Order, RETENTION_MS};
 use tokio::sync::watch;
@@ -36,16 +38,26 @@ const LOGGED_ORDERS_MAX: usize = 5;
 /// with each start.
 const SUFFIX: &str = ".orders.json";
 
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct SavedOrders {
+#[derive(Serialize, Deserialize)]
+struct SavedOrders {
     /// `cluster.id`; `None` without a cluster. Several clusters may use one folder.
     #[serde(default)]
     cluster: Option<String>,
     /// Unix milliseconds.
     saved_ms: u64,
-    pub(crate) orders: Vec<Order>,
+    orders: Vec<Order>,
     #[serde(default, skip_serializing_if = "LiftedOrders::is_empty")]
-    pub(crate) lifted: LiftedOrders,
+    lifted: LiftedOrders,
+    /// Set for two weeks after the orders were restored from an old file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    downtime: Option<Downtime>,
+}
+
+impl SavedOrders {
+    /// Whether orders that were removed after this file was saved may be forgotten at that time.
+    const fn is_outdated_at(&self, at_ms: u64) -> bool {
+        self.saved_ms.saturating_add(RETENTION_MS) < at_ms
+    }
 }
 
 /// A file whose orders are not in force.
@@ -108,57 +120,55 @@ impl OrderFile {
 
     /// Reads the orders stored by earlier runs of this instance, and by other members that used
     /// this folder.
-    pub(crate) fn read(&self) -> (SavedOrders, Vec<UnreadableFile>) {
+    pub(crate) fn read(&self) -> (StoredOrders, Vec<UnreadableFile>) {
         let entries = self.path.parent().filter(|_| self.cluster.is_some()).map(std::fs::read_dir);
         let entries = entries.into_iter().flatten().flatten().flatten();
         let others = entries.map(|entry| entry.path());
         let others =
             others.filter(|path| path.to_string_lossy().ends_with(SUFFIX) && *path != self.path);
-        let mut all = SavedOrders::default();
+        let mut files = Vec::new();
         let mut unreadable = Vec::new();
         for path in [self.path.clone()].into_iter().chain(others) {
             match load(&path) {
-                Ok(Some(saved)) if self.applies(&path, &saved) => {
-                    all.orders.extend(saved.orders);
-                    all.lifted.extend(&saved.lifted);
-                }
-                Ok(_) => {}
+                Ok(saved) => files.extend(
+                    saved.filter(|saved| path == self.path || saved.cluster == self.cluster),
+                ),
                 Err(error) => {
                     tracing::warn!(file = %path.display(), %error, "cannot read runtime overrides");
                     unreadable.push(UnreadableFile { path, error: error.to_string() });
                 }
             }
         }
-        (all, unreadable)
-    }
-
-    fn applies(&self, path: &Path, saved: &SavedOrders) -> bool {
-        let is_own = path == self.path;
-        if !is_own && saved.cluster != self.cluster {
-            return false;
-        }
-        // Without a cluster, no other member can have revoked the orders. Old files are not
-        // deleted, because the clock may be wrong.
-        if self.cluster.is_none() || saved.saved_ms.saturating_add(RETENTION_MS) >= wall_ms() {
-            return true;
-        }
-        // Old files of other containers are normal.
-        if is_own {
-            tracing::warn!(file = %path.display(), "ignoring runtime overrides: the file is older than a week, and they may have been revoked since");
-        }
-        false
+        (combine(files, wall_ms()), unreadable)
     }
 
     /// Replaces the file atomically. `is_unread`: it could not be read at the start, so it stays
     /// even if it has been repaired since.
-    fn write(&self, orders: Vec<Order>, lifted: LiftedOrders, is_unread: bool) -> io::Result<()> {
-        if !load(&self.path).is_ok_and(|saved| saved.is_none() || !is_unread) {
+    fn write(&self, view: &OrdersView, is_unread: bool) -> io::Result<()> {
+        let Some(former) = load(&self.path).ok().filter(|former| former.is_none() || !is_unread)
+        else {
             return Err(io::Error::other(
                 "the file could not be read, and stays until it is moved away",
             ));
+        };
+        let saved_ms = wall_ms();
+        let may_be_replaced = |former: &SavedOrders| {
+            self.cluster.is_some()
+                && former.is_outdated_at(saved_ms)
+                && former.orders.iter().any(|order| order.word.is_active(saved_ms))
+        };
+        if let Some(former) = former.filter(may_be_replaced) {
+            let mut copy = self.path.clone().into_os_string();
+            copy.push(format!(".old-{}", former.saved_ms / 1000));
+            files::write_private(copy.as_ref(), &files::read(&self.path, LIST_BYTES_MAX)?, true)?;
         }
-        let saved =
-            SavedOrders { cluster: self.cluster.clone(), saved_ms: wall_ms(), orders, lifted };
+        let saved = SavedOrders {
+            cluster: self.cluster.clone(),
+            saved_ms,
+            orders: Vec::clone(&view.all),
+            lifted: view.lifted.clone(),
+            downtime: view.freshness.downtime(),
+        };
         // Bans name clients and have the operators' reasons, which the API shows only to some.
         files::write_private(&self.path, &serde_json::to_vec_pretty(&saved)?, true)
     }
@@ -178,7 +188,7 @@ impl OrderFile {
         mut view: watch::Receiver<Arc<OrdersView>>,
         state: watch::Sender<StoreState>,
     ) {
-        let mut written = Arc::clone(&view.borrow_and_update().all);
+        let mut written = Arc::clone(&view.borrow_and_update());
         let mut has_failed = false;
         let mut refresh = tokio::time::interval(REFRESH);
         let mut recheck = tokio::time::interval(RETRY_INTERVAL);
@@ -200,21 +210,21 @@ impl OrderFile {
                 }
             };
             let now = Arc::clone(&view.borrow_and_update());
-            let (orders, lifted) = (Arc::clone(&now.all), now.lifted.clone());
-            if orders.is_empty() || (!is_due && orders == written) {
+            // A table that has become empty is stored, too: it is what replaces older files.
+            let is_blank = now.all.is_empty() && now.freshness == Freshness::Blank;
+            let is_written = now.all == written.all && now.freshness == written.freshness;
+            if is_blank || is_written && !is_due {
                 continue;
             }
-            let before = std::mem::replace(&mut written, Arc::clone(&orders));
+            let before = std::mem::replace(&mut written, Arc::clone(&now));
             let file = self.clone();
             // A file system that hangs only blocks this thread, and the exit for one second.
-            let write = tokio::task::spawn_blocking(move || {
-                file.write(Vec::clone(&orders), lifted, is_unread)
-            });
+            let write = tokio::task::spawn_blocking(move || file.write(&now, is_unread));
             let failure = write.await.unwrap_or(Ok(())).err();
             if let Some(error) = &failure {
                 refresh.reset_after(RETRY_INTERVAL);
                 if !has_failed {
-                    let new = written.iter().filter(|order| !before.contains(order));
+                    let new = written.all.iter().filter(|order| !before.all.contains(order));
                     let new: Vec<_> = new.take(LOGGED_ORDERS_MAX).map(Order::to_string).collect();
                     tracing::warn!(
                         file = %self.path.display(),
@@ -237,6 +247,24 @@ impl OrderFile {
             });
         }
     }
+}
+
+/// The orders of the newest file, however old it is, and of those whose removals it still knows.
+/// Former containers leave their files behind for good.
+fn combine(mut files: Vec<SavedOrders>, now_ms: u64) -> StoredOrders {
+    let Some(newest) = files.iter().max_by_key(|file| file.saved_ms) else {
+        return StoredOrders::default();
+    };
+    let freshness = Freshness::of_file(newest.saved_ms, newest.downtime, now_ms);
+    // A file from a clock that was ahead must not outdate the others.
+    let newest_ms = newest.saved_ms.min(now_ms);
+    files.retain(|file| !file.is_outdated_at(newest_ms));
+    let mut stored = StoredOrders { freshness, ..StoredOrders::default() };
+    for file in files {
+        stored.orders.extend(file.orders);
+        stored.lifted.extend(&file.lifted);
+    }
+    stored
 }
 
 /// `None`: there is no such file.
@@ -270,6 +298,10 @@ mod tests {
         }
     }
 
+    fn view_of(orders: Vec<Order>) -> OrdersView {
+        OrdersView { all: Arc::new(orders), ..OrdersView::default() }
+    }
+
     fn file(folder: &Path, name: &str, cluster: Option<&str>) -> OrderFile {
         OrderFile {
             path: folder.join(name).with_extension("orders.json"),
@@ -291,8 +323,9 @@ mod tests {
         let mut saved = load(path.as_ref()).unwrap().unwrap();
         // A member that was stopped may still have a drain that the tier has lifted.
         saved.orders.push(Order { subject: "10.9.0.1:1883 emqx".into(), ..order() });
-        let book = OrderBook::new("lb-1".into(), Vec::new(), saved.saved_ms);
-        book.restore(saved.orders, &saved.lifted, saved.saved_ms);
+        let saved_ms = saved.saved_ms;
+        let book = OrderBook::new("lb-1".into(), Vec::new(), saved_ms);
+        book.restore(combine(vec![saved], saved_ms), saved_ms);
         let view = book.view();
         let drained = view.drained("emqx").into_iter().map(|endpoint| endpoint.to_string());
         assert!(drained.eq(["127.0.71.7:1883", "127.0.71.9:1883"]), "{view:?}");
@@ -308,13 +341,14 @@ mod tests {
     }
 
     #[test]
-    fn orders_are_read_as_they_were_written_unless_they_are_too_old_or_spoilt() {
+    fn orders_are_read_as_they_were_written_unless_they_are_spoilt() {
         let folder = std::env::temp_dir().join(format!("tidegate-orders-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let [own, other] = ["lb-1", "lb-2"].map(|name| file(&folder, name, Some("blue")));
         assert_eq!(own.read().0.orders, []);
         let lifted = LiftedOrders::from("1,2,3".to_owned());
-        own.write(vec![order()], lifted.clone(), false).unwrap();
+        let view = OrdersView { lifted: lifted.clone(), ..view_of(vec![order()]) };
+        own.write(&view, false).unwrap();
         let mode = std::os::unix::fs::MetadataExt::mode(&own.path.metadata().unwrap());
         assert_eq!(mode & 0o777, 0o600, "only the own user reads them");
         assert_eq!(own.read().0.lifted, lifted);
@@ -324,17 +358,36 @@ mod tests {
         assert_eq!(file(&folder, "lb-2", None).read().0.orders, []);
 
         let text = std::fs::read_to_string(&own.path).unwrap();
-        let saved = text.lines().find(|line| line.contains("saved_ms")).unwrap();
-        std::fs::write(&own.path, text.replace(saved, "\"saved_ms\": 1,")).unwrap();
-        assert_eq!(own.read().0.orders, []);
-        let alone = file(&folder, "lb-1", None);
-        assert_eq!(alone.read().0.orders, [order()], "they were not revoked elsewhere");
         std::fs::write(&own.path, &text[..50]).unwrap();
         assert_eq!(own.read().0.orders, []);
         assert_eq!(other.read().1[0].path, own.path, "it may be the former file of a container");
         assert_eq!(file(&folder, "lb-2", None).read().1, []);
-        own.write(vec![order()], lifted, false).unwrap_err();
+        own.write(&view, false).unwrap_err();
         assert_eq!(std::fs::read_to_string(&own.path).unwrap(), text[..50]);
+        std::fs::remove_dir_all(folder).unwrap();
+    }
+
+    #[test]
+    fn an_old_file_applies_until_the_folder_has_a_newer_one_and_a_copy_of_it_stays() {
+        let folder = std::env::temp_dir().join(format!("tidegate-old-{}", std::process::id()));
+        std::fs::create_dir_all(&folder).unwrap();
+        let [own, other] = ["lb-1", "lb-2"].map(|name| file(&folder, name, Some("blue")));
+        let old = serde_json::json!({ "cluster": "blue", "saved_ms": 5000, "orders": [order()] });
+        for file in [&own, &other] {
+            std::fs::write(&file.path, old.to_string()).unwrap();
+        }
+        let (stored, _) = own.read();
+        assert_eq!(stored.orders, [order(), order()]);
+        assert_eq!(stored.freshness.downtime().map(|downtime| downtime.from_ms), Some(5000));
+
+        let freshness = stored.freshness;
+        own.write(&OrdersView { freshness, ..view_of(vec![order()]) }, false).unwrap();
+        assert_eq!(own.read().0.freshness, freshness, "a restart does not make them newer");
+        own.write(&view_of(Vec::new()), false).unwrap();
+        let (stored, _) = other.read();
+        assert_eq!((stored.orders, stored.freshness), (Vec::new(), Freshness::Current));
+        let copy = std::fs::read_to_string(folder.join("lb-1.orders.json.old-5"));
+        assert_eq!(copy.unwrap(), old.to_string());
         std::fs::remove_dir_all(folder).unwrap();
     }
 
@@ -346,7 +399,7 @@ mod tests {
         for file in [&own, &other] {
             std::fs::write(&file.path, "{").unwrap();
         }
-        let view = OrdersView { all: Arc::new(vec![order()]), ..OrdersView::default() };
+        let view = view_of(vec![order()]);
         let (_sender, view) = watch::channel(Arc::new(view));
         let (state, states) = watch::channel(StoreState { error: None, unreadable: own.read().1 });
         let later = async || {
@@ -377,7 +430,7 @@ mod tests {
     async fn a_failed_write_is_retried() {
         let folder = std::env::temp_dir().join(format!("tidegate-full-{}", std::process::id()));
         let file = file(&folder, "lb-1", None);
-        let view = OrdersView { all: Arc::new(vec![order()]), ..OrdersView::default() };
+        let view = view_of(vec![order()]);
         let (sender, view) = watch::channel(Arc::new(view));
         let create_folder = async {
             tokio::time::sleep(RETRY_INTERVAL / 2).await;

@@ -10,6 +10,7 @@
 //! [`MemberTable`] and [`OwnRecord`].
 
 use crate::members::claims::Answer;
+use crate::members::codec;
 use crate::members::gossiped::GossipedRecord;
 use crate::members::name_conflict::{NameConflict, NameConflicts, OtherInstance};
 use crate::members::own_record::{OwnRecord, PoolReport};
@@ -18,7 +19,9 @@ use crate::members::record::{MemberPhase, MemberTag, MemberUpdate};
 use crate::members::table::{ApplyOutcome, MemberQuery, MemberTable, Outgoing, UpdateOrigin};
 use crate::members::timing::{HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_IN_DOUBT, PUSH_DELAY};
 use crate::members::view::{ClusterView, Staleness};
+use crate::orders::EMPTY_DIGEST;
 use crate::orders::book::OrderBook;
+use crate::orders::freshness::{Freshness, Meeting};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -80,6 +83,8 @@ pub enum ProtocolEvent {
     OwnName,
     /// The table of members is full.
     TableFull,
+    /// The orders from an old file have given way to those of the member at this address.
+    OrdersReplaced(SocketAddr),
 }
 
 /// One instance's side of the protocol between the members.
@@ -258,7 +263,7 @@ impl MemberProtocol {
             return self.receive_outdated(update, origin, receipt.from, now);
         }
         if *update.id != **self.own_record.id() {
-            self.merge_orders(&mut update, now);
+            self.merge_orders(&mut update, receipt.from, now);
         }
         let tag = MemberTag::of(&update.id);
         let other = OtherInstance { generation: update.generation, addr: update.addr };
@@ -299,7 +304,7 @@ impl MemberProtocol {
         from: SocketAddr,
         now: ClockReading,
     ) {
-        self.merge_orders(&mut update, now);
+        self.merge_orders(&mut update, from, now);
         let Some(heartbeat) = update.heartbeat.take().filter(|_| origin == UpdateOrigin::Itself)
         else {
             return;
@@ -317,7 +322,24 @@ impl MemberProtocol {
         }
     }
 
-    fn merge_orders(&mut self, update: &mut MemberUpdate, now: ClockReading) {
+    fn merge_orders(&mut self, update: &mut MemberUpdate, from: SocketAddr, now: ClockReading) {
+        let Some(implied) = implied_freshness(update) else { return };
+        let freshness = codec::take_freshness(&mut update.sections).unwrap_or(implied);
+        let digest = update.heartbeat.as_ref().map(|heartbeat| heartbeat.orders);
+        let before = self.orders.view();
+        match self.orders.meet(freshness, now.wall_ms) {
+            Meeting::Ignore => return update.orders.clear(),
+            Meeting::GiveWay { .. } => {
+                self.stale = Staleness::Facts;
+                self.events.push(ProtocolEvent::OrdersReplaced(from));
+            }
+            Meeting::Merge(Freshness::Restored(_))
+                if digest.is_some_and(|digest| digest != before.digest) =>
+            {
+                self.send_orders(from, now.at);
+            }
+            Meeting::Merge(_) => {}
+        }
         if self.orders.merge(std::mem::take(&mut update.orders), now.wall_ms) {
             self.stale = Staleness::Facts;
         }
@@ -365,21 +387,34 @@ impl MemberProtocol {
                     self.send(Message::Reply(update), vec![to]);
                 }
             }
-            MemberQuery::Orders => {
-                for part in self.orders.view().all.chunks(ORDERS_PER_REPLY) {
-                    let reply = self.own_record.orders(part, now);
-                    self.send(Message::Reply(reply), vec![to]);
-                }
-            }
+            // A query does not say how new its sender's orders are. So restored orders only go out
+            // in answer to a heartbeat, which does.
+            MemberQuery::Orders if self.orders.view().freshness.downtime().is_some() => {}
+            MemberQuery::Orders => self.send_orders(to, now),
+        }
+    }
+
+    fn send_orders(&mut self, to: SocketAddr, now: Instant) {
+        for part in self.orders.view().all.chunks(ORDERS_PER_REPLY) {
+            let reply = self.own_record.orders(part, now);
+            self.send(Message::Reply(reply), vec![to]);
         }
     }
 
     // -- sending
 
-    fn send(&mut self, message: Message, to: Vec<SocketAddr>) {
-        if !to.is_empty() {
-            self.messages.push(AddressedMessage { message, to });
+    fn send(&mut self, mut message: Message, to: Vec<SocketAddr>) {
+        if to.is_empty() {
+            return;
         }
+        if let Message::Push(update) | Message::Heartbeat(update) | Message::Reply(update) =
+            &mut message
+            && let Some(implied) = implied_freshness(update)
+        {
+            let freshness = Some(self.orders.view().freshness).filter(|own| *own != implied);
+            update.sections.extend(freshness.and_then(codec::freshness_section));
+        }
+        self.messages.push(AddressedMessage { message, to });
     }
 
     fn send_outgoing(&mut self, now: Instant) {
@@ -503,6 +538,14 @@ fn until_next_heartbeat(unix_ms: u64) -> Duration {
     let interval_ms = u64::try_from(HEARTBEAT_INTERVAL.as_millis()).unwrap_or(u64::MAX);
     let rest = Duration::from_millis(interval_ms - unix_ms % interval_ms);
     if rest < HEARTBEAT_INTERVAL / 2 { rest + HEARTBEAT_INTERVAL } else { rest }
+}
+
+/// `None`: the message says nothing about its sender's orders.
+fn implied_freshness(update: &MemberUpdate) -> Option<Freshness> {
+    match &update.heartbeat {
+        Some(heartbeat) => Some(Freshness::implied(heartbeat.orders != EMPTY_DIGEST)),
+        None => (!update.orders.is_empty()).then_some(Freshness::Current),
+    }
 }
 
 #[cfg(test)]

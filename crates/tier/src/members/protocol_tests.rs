@@ -7,7 +7,8 @@ use crate::members::claims::Claim;
 use crate::members::protocol::*;
 use crate::members::timing::DEAD_AFTER;
 use crate::members::view::{Member, MemberState};
-use crate::orders::{EndpointOverride, OrderEntry};
+use crate::orders::book::StoredOrders;
+use crate::orders::{EndpointOverride, OrderEntry, OrderTable};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -297,6 +298,86 @@ fn the_latest_drain_order_wins_after_a_partition() {
     for orders in &tier.orders {
         assert_eq!(orders.view().drained("emqx"), drained);
     }
+}
+
+const DAY_MS: u64 = 86_400_000;
+
+/// A file that was saved so many days ago. Its drains, by the last byte of their endpoints, were
+/// given (`true`) or revoked just before.
+type File = (u64, &'static [(u8, bool)]);
+
+impl TestTier {
+    /// Starts an instance, which contacts nobody yet.
+    fn start_with(&mut self, file: Option<File>) {
+        let index = self.instances.len();
+        self.add_instance(&format!("lb-{index}"), 1);
+        let Some((days, drains)) = file else { return };
+        let saved_ms = self.now.wall_ms - days * DAY_MS;
+        let mut table = OrderTable::default();
+        for (last, on) in drains {
+            table.write(&drain_order(endpoint(*last), *on), saved_ms - 1000, "former").unwrap();
+        }
+        let freshness = Freshness::of_file(saved_ms, None, self.now.wall_ms);
+        let stored = StoredOrders { orders: table.orders(), freshness, ..StoredOrders::default() };
+        self.orders[index].restore(stored, self.now.wall_ms);
+    }
+
+    fn drained_at(&self, instance: usize) -> Vec<EndpointId> {
+        self.orders[instance].view().drained("emqx").into_iter().collect()
+    }
+}
+
+#[test]
+fn old_files_apply_to_the_tier_unless_a_member_is_over_a_week_newer_in_any_order_of_starts() {
+    const ONE: &[(u8, bool)] = &[(1, true)];
+    const BOTH: &[(u8, bool)] = &[(1, true), (2, true)];
+    let cases: [([Option<File>; 3], &[u8]); 6] = [
+        ([Some((8, ONE)); 3], &[1]),
+        ([Some((400, ONE)), None, None], &[1]),
+        // The member that ran longest has another drain, and has revoked the first.
+        ([Some((10, ONE)), Some((9, &[(1, false), (2, true)])), None], &[2]),
+        // The running tier has revoked a drain, and forgotten that.
+        ([Some((9, BOTH)), Some((0, ONE)), None], &[1]),
+        ([Some((9, BOTH)), Some((9, BOTH)), Some((0, &[]))], &[]),
+        // A cold standby starts together with a tier that was off for a while.
+        ([Some((200, BOTH)), Some((8, ONE)), None], &[1]),
+    ];
+    for (files, expected) in cases {
+        let expected: Vec<_> = expected.iter().copied().map(endpoint).collect();
+        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            for is_one_by_one in [false, true] {
+                let mut tier = TestTier::new(&[]);
+                for index in order {
+                    tier.start_with(files[index]);
+                    if is_one_by_one {
+                        tier.contact_all();
+                        tier.advance(2 * HEARTBEAT_INTERVAL);
+                    }
+                }
+                tier.contact_all();
+                tier.advance(4 * HEARTBEAT_INTERVAL);
+                for instance in 0..3 {
+                    assert_eq!(tier.drained_at(instance), expected, "{files:?} in {order:?}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn an_old_file_gives_way_without_the_orders_that_its_instance_has_got_since_its_start() {
+    let mut tier = TestTier::new(&[]);
+    tier.start_with(Some((9, &[(1, true)])));
+    tier.start_with(Some((0, &[])));
+    tier.orders[0].write(&[drain_order(endpoint(2), true)], tier.now.wall_ms).unwrap();
+    // A member of the last release would take whatever it is sent.
+    let receipt = Receipt { from: addr(1), clock_ahead_ms: 0, lacks_list: false };
+    tier.instances[0].receive(Message::Query(MemberQuery::Orders), receipt, tier.now);
+    assert_eq!(tier.instances[0].take_messages(), []);
+    tier.contact_all();
+    tier.advance(2 * HEARTBEAT_INTERVAL);
+    assert_eq!([tier.drained_at(0), tier.drained_at(1)], [[endpoint(2)]; 2]);
+    assert!(tier.instances[0].take_events().contains(&ProtocolEvent::OrdersReplaced(addr(1))));
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! The orders of this instance: one table, written by its operators and by the other members.
 
+use super::freshness::{Freshness, Meeting};
 use super::lifted::LiftedOrders;
 use super::{
-    Ban, EndpointOrder, EndpointOverride, Order, OrderEntry, OrderLimitError, OrderTable, Override,
+    Ban, EndpointOrder, EndpointOverride, Order, OrderEntry, OrderLimitError, OrderSubject,
+    OrderTable, Override,
 };
 use crate::endpoint::EndpointId;
 use parking_lot::{Mutex, MutexGuard};
@@ -21,6 +23,8 @@ pub struct OrdersView {
     pub bans: Arc<Vec<Ban>>,
     /// Orders that have ended and are no longer in `all`, for the file.
     pub lifted: LiftedOrders,
+    /// How up to date the table is.
+    pub freshness: Freshness,
     /// Equal on two members whose tables are equal.
     pub digest: u64,
     /// The wall time of this view.
@@ -28,12 +32,13 @@ pub struct OrdersView {
 }
 
 impl OrdersView {
-    fn of(table: &OrderTable, at_ms: u64) -> Arc<Self> {
+    fn of(table: &OrderTable, freshness: Freshness, at_ms: u64) -> Arc<Self> {
         Arc::new(Self {
             all: Arc::new(table.orders()),
             of_endpoints: table.of_endpoints(at_ms),
             bans: Arc::new(table.bans(at_ms)),
             lifted: table.lifted.clone(),
+            freshness,
             digest: table.digest(),
             at_ms,
         })
@@ -72,6 +77,17 @@ impl OrdersView {
     }
 }
 
+/// What an instance knows from before its start.
+#[derive(Clone, Debug, Default)]
+pub struct StoredOrders {
+    /// All orders, those that have ended included.
+    pub orders: Vec<Order>,
+    /// See [`OrdersView::lifted`].
+    pub lifted: LiftedOrders,
+    /// How up to date they are.
+    pub freshness: Freshness,
+}
+
 /// The orders of this instance: one table, written by its operators and by the other members.
 /// Clones share the table.
 #[derive(Clone, Debug)]
@@ -81,6 +97,7 @@ pub struct OrderBook(Arc<Mutex<Book>>);
 struct Book {
     member: Arc<str>,
     table: OrderTable,
+    freshness: Freshness,
     view: Arc<OrdersView>,
     /// Written here, and not sent to the other members yet.
     unsent: Vec<Order>,
@@ -94,7 +111,8 @@ impl OrderBook {
         let book = Self(Arc::new(Mutex::new(Book {
             member,
             table: OrderTable::default(),
-            view: OrdersView::of(&OrderTable::default(), wall_ms),
+            freshness: Freshness::Blank,
+            view: OrdersView::of(&OrderTable::default(), Freshness::Blank, wall_ms),
             unsent: Vec::new(),
             ahead_ms: 0,
         })));
@@ -103,9 +121,30 @@ impl OrderBook {
     }
 
     /// Adds what was stored before a restart.
-    pub fn restore(&self, former: Vec<Order>, lifted: &LiftedOrders, wall_ms: u64) {
-        self.lock().table.lifted.extend(lifted);
-        self.merge(former, wall_ms);
+    pub fn restore(&self, stored: StoredOrders, wall_ms: u64) {
+        self.lock().table.lifted.extend(&stored.lifted);
+        self.meet(stored.freshness, wall_ms);
+        self.merge(stored.orders, wall_ms);
+    }
+
+    /// Takes the freshness of another member's table. Its orders may be merged unless this returns
+    /// [`Meeting::Ignore`].
+    pub fn meet(&self, other: Freshness, wall_ms: u64) -> Meeting {
+        let mut book = self.lock();
+        let wall_ms = book.tier_ms(wall_ms);
+        let meeting = book.freshness.meet(other, wall_ms);
+        let freshness = match meeting {
+            Meeting::Merge(freshness) => freshness,
+            Meeting::Ignore => book.freshness,
+            Meeting::GiveWay { before_ms } => {
+                book.table.drop_given_before(before_ms);
+                other
+            }
+        };
+        if std::mem::replace(&mut book.freshness, freshness) != freshness {
+            book.refresh(wall_ms);
+        }
+        meeting
     }
 
     /// Sets the name that signs orders, when the instance joins under another one.
@@ -129,6 +168,13 @@ impl OrderBook {
         let written = written.collect::<Result<Vec<_>, _>>()?;
         book.unsent.extend(written);
         book.table = table;
+        // A stranger can cause an automatic ban, which must not make other members give way.
+        let is_of_operator = |entry: &OrderEntry| {
+            !matches!(entry.subject, OrderSubject::Ban { is_automatic: true, .. })
+        };
+        if book.freshness == Freshness::Blank && entries.iter().any(is_of_operator) {
+            book.freshness = Freshness::Current;
+        }
         book.refresh(wall_ms);
         Ok(())
     }
@@ -137,9 +183,10 @@ impl OrderBook {
     pub fn merge(&self, orders: Vec<Order>, wall_ms: u64) -> bool {
         let mut book = self.lock();
         let wall_ms = book.tier_ms(wall_ms);
+        let as_of_ms = book.freshness.as_of_ms(wall_ms);
         let mut changed = false;
         for order in orders {
-            changed |= book.table.merge(order, wall_ms);
+            changed |= book.table.merge(order, as_of_ms);
         }
         if changed {
             book.refresh(wall_ms);
@@ -157,7 +204,10 @@ impl OrderBook {
             let word = &order.word;
             word.is_active(at_ms) != word.is_active(wall_ms)
         };
-        let changed = book.table.forget(wall_ms) || all.iter().any(turns);
+        let freshness = book.freshness.at(wall_ms);
+        let has_aged = std::mem::replace(&mut book.freshness, freshness) != freshness;
+        let changed =
+            book.table.forget(freshness.as_of_ms(wall_ms)) || has_aged || all.iter().any(turns);
         if changed {
             book.refresh(wall_ms);
         }
@@ -191,7 +241,7 @@ impl Book {
     }
 
     fn refresh(&mut self, wall_ms: u64) {
-        self.view = OrdersView::of(&self.table, wall_ms);
+        self.view = OrdersView::of(&self.table, self.freshness, wall_ms);
     }
 }
 
@@ -199,7 +249,7 @@ impl Book {
 mod tests {
     use super::*;
     use crate::fixtures::order;
-    use crate::orders::{ACTIVE_MAX, OrderSubject};
+    use crate::orders::ACTIVE_MAX;
 
     fn drain(port: u16, pool: &str) -> OrderEntry {
         order(pool, EndpointId(([10, 0, 0, 1], port).into()), EndpointOverride::Drain, true)

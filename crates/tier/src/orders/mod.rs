@@ -3,13 +3,14 @@
 //!
 //! Entries are ordered by the wall clocks of their writers. A stamp is always later than all stamps
 //! that the writer has received, so an operator's order replaces whatever the operator could see.
-//! Revoked and expired orders are remembered for a week: a member that was cut off or stopped for
-//! longer has forgotten its own copies by then. Those that exceed the quota move to [`lifted`].
+//! Revoked and expired orders are remembered for a week, and [`freshness`] deals with a member that
+//! was stopped for longer. Those that exceed the quota move to [`lifted`].
 //!
 //! Each kind has a quota of its own. So bans never displace a drain, and automatic bans never
 //! displace an operator's order. Kinds of later releases are stored and passed on.
 
 pub mod book;
+pub mod freshness;
 pub mod lifted;
 pub mod named;
 pub mod resolve;
@@ -41,6 +42,9 @@ pub const BANS_MAX: usize = 1024;
 /// Maximum number of stored orders on endpoints, by kind, and of revoked ones. Merged parts of a
 /// tier may exceed [`ACTIVE_MAX`].
 pub const STORED_MAX: usize = 1024;
+
+/// The [digest](OrderTable::digest) of a table without orders.
+pub const EMPTY_DIGEST: u64 = 0x2D06_8005_38D3_94C2;
 
 /// Maximum length of a reason, bytes.
 pub const REASON_BYTES_MAX: usize = 100;
@@ -488,6 +492,11 @@ impl OrderTable {
         let before = self.contents.len();
         self.contents.retain(|(kind, _), word| !word.is_forgotten(*kind, wall_ms));
         self.contents.len() != before
+    }
+
+    /// Removes the orders that were given before this time, and not revoked.
+    fn drop_given_before(&mut self, before_ms: u64) {
+        self.contents.retain(|_, word| !word.on || word.stamp_ms >= before_ms);
     }
 
     /// The active bans, operators' first.
