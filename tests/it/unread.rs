@@ -53,6 +53,6 @@ async fn empty_does_not_warn_if_it_has_read_all_clients_that_it_closed() {
     let nameless = Connect::new(Version::V311, "");
     let _client = Client::connect(&tier.dialer(READ), &nameless).await.unwrap();
     let (last, warnings) = empty(&tier, &broker, &[]).await;
-    assert_eq!(last, "0 persistent sessions at risk");
+    assert!(last.starts_with("0 closed clients with a persistent session are missing"), "{last}");
     assert!(!warnings.contains("unread"), "{warnings}");
 }

@@ -53,7 +53,7 @@ pub(super) struct Details {
     /// The connection was handed over without its will's topic and its subscriptions. 0.8.0 assumes
     /// that if this field is missing.
     pub(super) is_will_unknown: bool,
-    /// The client may have subscribed to a share group.
+    /// The client may be a member of a share group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_sharing: bool,
     #[serde(skip)]

@@ -1,7 +1,7 @@
 //! Counts the clients that were closed to empty a broker, and whose CONNECT was never read.
 //!
 //! Any of them may have left a persistent session there, and its return cannot be recognised. So
-//! `empty` must not report that no session is at risk.
+//! `empty` must not report that no client is missing.
 
 use crate::endpoint::EndpointId;
 use std::collections::BTreeMap;

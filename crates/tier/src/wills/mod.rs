@@ -129,6 +129,13 @@ impl ClientKeys {
         self.tenant.zip(other.tenant).is_some_and(|(own, other)| own != other)
     }
 
+    /// The key of the client's session: its id within its tenant, whichever pool serves it.
+    fn session(&self) -> Option<WillKey> {
+        let id = self.id?.0.get().to_le_bytes();
+        let tenant = self.tenant.map(|tenant| tenant.0.0.get().to_le_bytes());
+        Some(WillKey::of([Some(&id[..]), tenant.as_ref().map(|tenant| &tenant[..])]))
+    }
+
     fn is_same_client(&self, other: &Self) -> bool {
         is_same(self.id, other.id) || is_same(self.login, other.login)
     }

@@ -228,12 +228,12 @@ impl Returns {
     /// has `time` to come back.
     pub fn expect_session(
         &self,
-        id: WillKey,
+        keys: ClientKeys,
         endpoint: EndpointId,
         connected_at: Instant,
         time: Duration,
     ) {
-        self.change(|state| state.table.add_session(id, endpoint, connected_at, now() + time));
+        self.change(|state| state.table.add_session(keys, endpoint, connected_at, now() + time));
     }
 
     /// The job with this tag is about to close a client, and wants to know whether it gets in

@@ -69,7 +69,7 @@ pub(crate) struct Direction {
     pub(super) buffers: KernelBuffers,
     /// What was forwarded since [`Self::take_moved`]. A broker's packets all count as settled.
     moved: SentPackets,
-    has_discarded: bool,
+    has_messages: bool,
     /// See [`Self::take_deferred_end`].
     is_end_deferred: bool,
     /// The position in the source's packets, see [`super::goodbye`].
@@ -98,7 +98,7 @@ impl Direction {
             disconnect_hint,
             buffers: KernelBuffers::default(),
             moved: SentPackets::None,
-            has_discarded: false,
+            has_messages: false,
             is_end_deferred: false,
             position: position.unwrap_or_else(Framer::untracked),
         }
@@ -173,9 +173,9 @@ impl Direction {
         }
     }
 
-    /// Whether the source has sent something that its sink did not get.
-    pub(crate) const fn has_discarded(&self) -> bool {
-        self.has_discarded
+    /// Whether a broker has sent a message, or anything that its client did not get.
+    pub(crate) const fn has_messages(&self) -> bool {
+        self.has_messages
     }
 
     /// Whether the source has ended or was cut off, and the sink does not know that yet.
@@ -293,7 +293,7 @@ impl Direction {
                         // A hold continues from here.
                         self.position.pass(data.bytes());
                     }
-                    self.has_discarded = true;
+                    self.has_messages = true;
                     Some(data.bytes().len())
                 }
                 Ok(ReadOutcome::Nothing) => Some(0),
@@ -510,6 +510,8 @@ impl Direction {
     #[inline]
     fn follow(&mut self, path: RelayPath, bytes: &[u8], guard: &ConnectionGuard) {
         if path == RelayPath::ToClient {
+            // The first byte of a PUBLISH. Most reads begin with a packet.
+            self.has_messages |= matches!(bytes, [0x30..=0x3f, ..]);
             return self.position.pass(bytes);
         }
         if guard.context.parse_mqtt

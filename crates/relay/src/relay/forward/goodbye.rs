@@ -5,8 +5,9 @@
 //! 2. The broker's last packet is forwarded to its end. Then the client sees the end of the stream.
 //! 3. What the client still sends reaches its broker, until it closes, is back, or a second has
 //!    passed. Unless the connection is held, this also ends when the broker sends more, which is
-//!    lost. It ends at once for a member of a share group, and if there is a will, which must come
-//!    before the client is back.
+//!    lost. It ends at once for a client that may be in a share group, as is any that gets
+//!    messages: a broker can add it unseen. So it does if there is a will, which must come before
+//!    the client is back.
 //! 4. The broker gets a DISCONNECT if the client has no will, so that it sees no failure. Otherwise
 //!    its connection is held ([`crate::goodbye::Holds`]), or ends. A WebSocket broker closes first
 //!    ([`crate::goodbye::Partings`]).
@@ -155,11 +156,12 @@ impl Connection {
         let details = self.details();
         let client = details.to_hold(&settings, self.origin()).filter(|_| can_hold);
         let is_awaited = reason == CloseReason::Emptied && details.session_and_will.has_session();
-        let session = details.keys(self.origin()).id.zip(details.endpoint).filter(|_| is_awaited);
+        let keys = details.keys(self.origin());
+        let session = details.endpoint.filter(|_| is_awaited && keys.id.is_some());
         drop(details);
-        if let Some((id, endpoint)) = session {
+        if let Some(endpoint) = session {
             goodbyes.returns.expect_session(
-                id,
+                keys,
                 endpoint,
                 self.accepted,
                 return_time(settings.hold),
@@ -303,7 +305,7 @@ impl Relay {
     fn close_kind(&self, leaving: &Leaving, is_back: bool) -> CloseKind {
         let connection = &self.guard.connection;
         let Some(hold) = &leaving.hold else {
-            let loses_messages = self.down.has_discarded() || connection.details().is_sharing;
+            let loses_messages = self.down.has_messages() || connection.details().is_sharing;
             return CloseKind::Plain {
                 // The event loop polls again if there is more to read.
                 has_unread: connection.is_scheduled(),

@@ -250,6 +250,7 @@ impl Relay {
             awaits_reply,
             self.keep_alive_s.map(NonZeroU16::get),
         );
+        state.details.is_sharing |= self.down.has_messages();
         state.counts_for = admitted.map(Admission::counts_for).unwrap_or_default();
         let migrated = MigratedConnection {
             state,
