@@ -197,6 +197,36 @@ async fn a_drain_loses_nothing_that_both_sides_have_sent_before() {
     assert!(at_client == messages && at_broker == messages);
 }
 
+/// The broker may have added it to a share group, whose next message it would cost.
+#[tokio::test]
+async fn a_drain_does_not_wait_for_a_client_that_gets_messages_without_a_subscribe() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start_with(&[broker.addr()], "", "", PROMPT_DRAIN);
+    let (mut client, mut socket) = join(&rig, &broker, Version::V311, 60).await;
+    let mut message = publish(Version::V311, "jobs", b"1", 0, 0);
+    socket.write_all(&message).await.unwrap();
+    within("the message", client.read_exact(&mut message)).await.unwrap();
+    rig.drain();
+    assert_eq!(within("the client's end", client.read(&mut [0])).await.unwrap(), 0);
+    let _may_fail = client.write_all(&message).await;
+    assert_eq!(within("the broker's end", socket.read(&mut [0])).await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn neither_a_brokers_message_nor_its_close_makes_a_silent_client_look_alive() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start(&[broker.addr()], "half_closed_timeout = \"1h\"", "");
+    let (mut client, mut socket) = join(&rig, &broker, Version::V311, 60).await;
+    tokio::time::sleep(Duration::from_millis(1600)).await;
+    socket.write_all(&publish(Version::V311, "t", b"1", 0, 0)).await.unwrap();
+    socket.shutdown().await.unwrap();
+    within("the broker's close", client.read_to_end(&mut Vec::new())).await.unwrap();
+    let (_, body) = rig.get("/api/v1/clients").await;
+    let view = &serde_json::from_str::<serde_json::Value>(&body).unwrap()["clients"][0];
+    assert!(view["quiet_s"].as_u64() >= Some(1), "{body}");
+    assert!(view["last_byte_at_ms"].is_u64(), "{body}");
+}
+
 const PROMPT_DRAIN: &str = "[drain]\ndelay = \"0s\"\ngrace = \"0s\"\nrate = 1000";
 
 /// The bytes of one side of a connection, or how it has failed.

@@ -236,8 +236,12 @@ pub struct ClientView {
     /// With `sort=rate`: the milliseconds until now over which `bytes_per_s` was measured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_span_ms: Option<u64>,
-    /// Seconds since the last data from the client or the broker.
+    /// Seconds since the client's last byte.
     pub quiet_s: u64,
+    /// The time of that byte, in Unix milliseconds, to a quarter of a second. None if no byte of
+    /// the client has reached a broker that accepted it.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub last_byte_at_ms: Option<u64>,
     /// Data waits for the client, and it has read none for 10 s or more. Only in the response for
     /// one client id, address or range.
     pub stalled: bool,

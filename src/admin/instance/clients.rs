@@ -323,7 +323,9 @@ impl LiveClients {
             to_client_bytes,
             bytes_per_s: per_second(from_client_bytes + to_client_bytes, age),
             rate_span_ms: None,
-            quiet_s: connection.idle_time().as_secs(),
+            quiet_s: connection.quiet_time().as_secs(),
+            last_byte_at_ms: (from_client_bytes > 0)
+                .then(|| unix_ms_before(connection.quiet_time())),
             stalled: false,
             keep_alive_s: connection.keep_alive_s(),
             rival: None,

@@ -41,6 +41,7 @@ const story = client => {
     ["split", client.split && foreign(client.split)],
     ["stalled", client.stalled && "messages wait for it, and it does not read them"],
     ["quiet", !ended && "for " + span(client.quiet_s) + (client.keep_alive_s ? ", keep-alive " + client.keep_alive_s + " s" : "")],
+    ["quiet", ended && client.last_byte_at_ms && "since " + time(client.last_byte_at_ms)],
     [
       "will",
       ended && ended.will_in_s !== null && "held: its broker publishes it in " + span(ended.will_in_s) + ", unless the client comes back",

@@ -255,6 +255,8 @@ fn write_report(out: &mut String, client: &ClientView, explained: &mut Explained
     }
     line(out, "began", &client.began_at_ms.map(time_of_day).unwrap_or_default());
     if let Some(ended) = &client.ended {
+        let since = client.last_byte_at_ms.map(|at_ms| format!("since {}", time_of_day(at_ms)));
+        line(out, "quiet", &since.unwrap_or_default());
         write_end(out, ended, client.connack, explained);
     } else {
         let keep_alive = match client.keep_alive_s {

@@ -5,7 +5,7 @@ use super::details::{Details, FailedAttempt, TlsVersion};
 use super::end::ConnectionEnd;
 use super::identity::NameField;
 use std::fmt;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tidegate_brokers::pool::PickReason;
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::log::{self, AccessLine};
@@ -24,7 +24,8 @@ pub(super) fn joined(connection: &Connection) {
     });
 }
 
-pub(super) fn closed(connection: &Connection, end: &ConnectionEnd, now: Instant) {
+/// `quiet`: the time since the client's last byte.
+pub(super) fn closed(connection: &Connection, end: &ConnectionEnd, quiet: Duration, now: Instant) {
     log::access("connection closed", |line| {
         let details = connection.details();
         let duration = now.saturating_duration_since(connection.accepted);
@@ -49,6 +50,7 @@ pub(super) fn closed(connection: &Connection, end: &ConnectionEnd, now: Instant)
         line.number("from_client_bytes", Some(connection.from_client.get()));
         line.number("to_client_bytes", Some(connection.to_client.get()));
         line.number("duration_ms", Some(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)));
+        line.number("quiet_s", (connection.from_client.get() > 0).then_some(quiet.as_secs()));
         line.text("will", will(&details));
         line.text("reason", Some(end.reason.label()));
         line.display("error", end.cause.as_ref().map(|cause| Chain(cause.as_ref())));

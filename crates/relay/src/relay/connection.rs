@@ -6,13 +6,14 @@ use super::worker_clock::WorkerClock;
 use crate::reactor::Side;
 use crate::reactor::readiness::SocketReadiness;
 use crate::reactor::waker::Waker;
+use once_cell::race::OnceBox;
 use parking_lot::{Mutex, MutexGuard};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicU8, AtomicU32,
     Ordering::{AcqRel, Acquire, Relaxed, Release},
 };
-use std::sync::{Arc, OnceLock};
 use std::task::Wake;
 use std::time::{Duration, Instant};
 use tidegate_runtime::close_reason::CloseReason;
@@ -53,8 +54,9 @@ pub(super) struct Connection {
     /// Wakes the connection. The waker's key is the connection's index in the registry.
     pub(super) waker: Waker,
     accepted_as: Arc<ConnectionOrigin>,
-    /// Set when another pool than the listener's serves the client, or has refused it.
-    routed: OnceLock<Arc<ConnectionOrigin>>,
+    /// Set when another pool than the listener's serves the client, or has refused it. Half the
+    /// size of a `OnceLock`, in every connection.
+    routed: OnceBox<Arc<ConnectionOrigin>>,
     /// The remote address of the client's socket, which may be a balancer's; see
     /// [`Details::client`].
     pub(super) peer: SocketAddr,
@@ -74,6 +76,8 @@ pub(super) struct Connection {
     pub(super) host: HostWatch,
     /// The worker's tick at which bytes were last forwarded.
     active_at: AtomicU32,
+    /// The same for the client's bytes alone. It may lie before the worker's first tick.
+    client_active_at: AtomicU32,
     pub(super) from_client: Tally,
     pub(super) to_client: Tally,
     details: Mutex<Details>,
@@ -90,7 +94,7 @@ impl Connection {
         Self {
             waker,
             accepted_as: origin,
-            routed: OnceLock::new(),
+            routed: OnceBox::new(),
             peer,
             accepted,
             client_readiness: SocketReadiness::default(),
@@ -101,6 +105,7 @@ impl Connection {
             pins: AtomicU8::new(0),
             host: HostWatch::default(),
             active_at: AtomicU32::new(clock.now()),
+            client_active_at: AtomicU32::new(clock.now()),
             from_client: Tally::default(),
             to_client: Tally::default(),
             details: Mutex::default(),
@@ -114,7 +119,7 @@ impl Connection {
     /// Sets which pool the connection belongs to. Only the first call counts.
     pub(super) fn set_origin(&self, origin: &Arc<ConnectionOrigin>) {
         if !Arc::ptr_eq(origin, &self.accepted_as) {
-            self.routed.get_or_init(|| Arc::clone(origin));
+            self.routed.get_or_init(|| Box::new(Arc::clone(origin)));
         }
     }
 
@@ -271,6 +276,19 @@ impl Connection {
 
     pub(super) fn active_at(&self) -> u32 {
         self.active_at.load(Relaxed)
+    }
+
+    /// Records that the client's last byte came at this tick.
+    pub(super) fn mark_client_active(&self, tick: u32) {
+        self.client_active_at.store(tick, Relaxed);
+    }
+
+    /// The time from the client's last byte until this tick. Whatever the broker sends or does
+    /// says nothing about the client.
+    pub(super) fn quiet_time(&self, tick: u32) -> Duration {
+        // Another thread's reading of the clock may be older than the last byte.
+        let ticks = tick.wrapping_sub(self.client_active_at.load(Relaxed)).cast_signed();
+        WorkerClock::TICK * ticks.max(0).cast_unsigned()
     }
 
     /// Locks the details. A panic in another connection must not stop the worker: the data under

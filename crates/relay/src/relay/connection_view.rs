@@ -313,6 +313,11 @@ impl ConnectionView<'_> {
         WorkerClock::TICK * ticks
     }
 
+    /// Time since the client's last byte, with the same resolution.
+    pub fn quiet_time(&self) -> Duration {
+        self.connection.quiet_time(self.tick)
+    }
+
     /// How the connection ended; `None` while it is open.
     pub const fn ending(&self) -> Option<&CloseRecord> {
         self.ending

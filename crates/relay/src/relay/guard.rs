@@ -97,6 +97,8 @@ impl ConnectionGuard {
             guard.count_by_zone();
         }
         let connection = &guard.connection;
+        let quiet_ticks = WorkerClock::whole_ticks(state.quiet);
+        connection.mark_client_active(guard.context.clock.now().wrapping_sub(quiet_ticks));
         connection.from_client.add(state.bytes.0);
         connection.to_client.add(state.bytes.1);
         guard.context.tallies.joined.add(1);
@@ -129,6 +131,7 @@ impl ConnectionGuard {
             client: details.client(connection.peer),
             counts_for: Vec::new(),
             age: now.saturating_duration_since(connection.accepted),
+            quiet: connection.quiet_time(self.context.clock.now()),
             bytes: (connection.from_client.get(), connection.to_client.get()),
             details,
             idle: IdleTimeouts {
@@ -312,6 +315,7 @@ impl ConnectionGuard {
 
     pub(super) fn moved_from_client(&self, bytes: usize) {
         self.connection.mark_active(&self.context.clock);
+        self.connection.mark_client_active(self.context.clock.now());
         self.count_from_client(bytes);
     }
 
@@ -431,7 +435,8 @@ impl ConnectionGuard {
             AccessLog::Errors if in_order => return,
             AccessLog::All | AccessLog::Errors | AccessLog::Joins => {}
         }
-        access_log::closed(&self.connection, end, now);
+        let quiet = self.connection.quiet_time(self.context.clock.now());
+        access_log::closed(&self.connection, end, quiet, now);
     }
 }
 
