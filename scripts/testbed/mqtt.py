@@ -53,8 +53,9 @@ class Connect:
     will: Message | None = None
     # Only MQTT 5.0 has it.
     will_delay_s: int = 0
-    # Sent with the user name "device".
     password: str | None = None
+    # Only sent with a password.
+    user: str = "device"
 
 
 def connect(fields: Connect) -> bytes:
@@ -67,7 +68,7 @@ def connect(fields: Connect) -> bytes:
         payload += _field(will.topic.encode()) + _field(will.payload)
     if fields.password is not None:
         flags |= 0xC0
-        payload += _field(b"device") + _field(fields.password.encode())
+        payload += _field(fields.user.encode()) + _field(fields.password.encode())
     header = _field(b"MQIsdp" if version == Version.V3_1 else b"MQTT") + bytes([version, flags]) + fields.keep_alive_s.to_bytes(2)
     header += _properties(version, SESSION_EXPIRY + KEPT_SESSION_S.to_bytes(4) if fields.keeps_session else b"")
     return packet(PacketType.CONNECT, 0, header + payload)

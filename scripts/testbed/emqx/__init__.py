@@ -8,10 +8,10 @@ far as chance explains that. Messages with QoS 0 and those for durable sessions 
 order to stop and the close, because behind any proxy a close can lose the message that is in transit.
 
 Summed over the rounds of test_starts, no more right passwords may be denied than behind HAProxy, and no more wrong ones may get in while
-the nodes stop. For a short run, leave those 35 starts out with `--ignore scripts/testbed/emqx/test_starts.py`.
+the nodes stop. For a short run, leave those 55 starts out with `--ignore scripts/testbed/emqx/test_starts.py`.
 
 nodes            the containers: their start, their API and their faults
-balancers        a tier with the files of `init --emqx`, and as many HAProxy
+balancers        a tier with the files of `init`, and as many HAProxy
 devices          Paho and gmqtt clients, and the application that counts their messages and wills
 sides            one fleet behind tidegate and one behind HAProxy, and the rule by which the first is worse
 tap              a relay before a node's WebSocket port, which notes what the node was sent
@@ -20,6 +20,7 @@ test_stand_ins   the answers of the real node, which the stand-ins of the other 
 test_settings    guide 5, and the PROXY protocol with certificates
 test_moves       `empty`, `level`, shutdown and upgrade, with the defaults and with holds
 test_defaults    what holds would cost: the will of a deleted account, queued messages with QoS 0, durable sessions
+test_unseen      what EMQX knows of a client and a proxy does not: its tenant and its keep-alive
 test_websocket   the last packets before a close frame
 test_starts      power cuts, restarts and stops, with right and wrong passwords
 test_faults      killed, frozen, split and unreachable nodes

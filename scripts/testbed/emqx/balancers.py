@@ -1,4 +1,4 @@
-"""Three instances with the files of `init --emqx`, and three HAProxy. They run on loopback, at ports that no broker uses."""
+"""Three instances with the files of `init`, and three HAProxy. They run on loopback, at ports that no broker uses."""
 
 import asyncio
 import os
@@ -39,9 +39,9 @@ class InitTier:
         for instance in self.instances:
             instance.token_file = bed.folder / "admin.token"
 
-    async def init(self) -> None:
+    async def init(self, for_emqx: bool = True) -> None:
         places = ("--brokers", ",".join(self.brokers), "--tier", ",".join(self.hosts), "--port-offset", str(PORT_OFFSET))
-        await run(binary(), "init", str(self.folder), "--emqx", *places)
+        await run(binary(), "init", str(self.folder), *["--emqx"] * for_emqx, *places)
 
     def edit(self, change: Callable[[str], str]) -> None:
         for instance in self.instances:
@@ -96,13 +96,15 @@ class InitTier:
 
 
 class HAProxies:
-    """They count their own connections, and ask each node for its status with HAProxy's default timing."""
+    """They count their own connections, and check each node with HAProxy's default timing: its status, or else its MQTT port."""
 
     hosts = (f"{NETWORK}.11", f"{NETWORK}.12", f"{NETWORK}.13")
 
-    def __init__(self, bed: Bed, nodes: Sequence[Node]) -> None:
+    def __init__(self, bed: Bed, nodes: Sequence[Node], asks_api: bool = True) -> None:
         self._bed = bed
-        self._servers = [f"server {node.host} {node.host}:{Transport.TCP.value} check port {API_PORT}" for node in nodes]
+        check = f"check port {API_PORT}" if asks_api else "check"
+        self._servers = ["option httpchk GET /api/v5/status"] if asks_api else []
+        self._servers += [f"server {node.host} {node.host}:{Transport.TCP.value} {check}" for node in nodes]
         self._processes: dict[str, Process] = {}
 
     async def start(self) -> None:
@@ -133,7 +135,7 @@ class HAProxies:
 
     async def _start(self, host: str) -> None:
         process = ["global", "nbthread 1", "maxconn 1000", f"stats socket $folder/{host}.sock level admin"]
-        proxy = ["listen mqtt", f"bind {host}:{PLAIN_PORT}", "balance leastconn", "option redispatch", "option httpchk GET /api/v5/status"]
+        proxy = ["listen mqtt", f"bind {host}:{PLAIN_PORT}", "balance leastconn", "option redispatch"]
         config = self._bed.write(f"haproxy-{host}.cfg", "\n".join([*process, HAPROXY_DEFAULTS, *proxy, *self._servers, ""]))
         self._processes[host] = self._bed.start(f"haproxy-{host}", "haproxy", "-db", "-f", str(config))
         await eventually(lambda: listens(host, PLAIN_PORT))

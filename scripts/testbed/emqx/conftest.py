@@ -86,11 +86,11 @@ async def tier(bed: Bed, cluster: Cluster) -> InitTier:
 
 @pytest.fixture
 def new_sides(bed: Bed, new_fleet: Callable[..., Fleet]) -> Callable[..., Awaitable[Sides]]:
-    """The files of `init --emqx` stay as they are."""
+    """The files of `init` stay as they are. Without `for_emqx`, both sides only check the MQTT port."""
 
-    async def new(cluster: Cluster, devices: int, habits: Habits | None = None) -> Sides:
-        haproxies = HAProxies(bed, cluster.nodes)
-        tier, _ = await asyncio.gather(_start_tier(bed, cluster), haproxies.start())
+    async def new(cluster: Cluster, devices: int, habits: Habits | None = None, for_emqx: bool = True) -> Sides:
+        haproxies = HAProxies(bed, cluster.nodes, for_emqx)
+        tier, _ = await asyncio.gather(_start_tier(bed, cluster, for_emqx), haproxies.start())
         targets = ([Target(host, PLAIN_PORT) for host in each.hosts] for each in (tier, haproxies))
         sides = Sides(tier, haproxies, *(new_fleet(each, cluster.nodes[0].host, habits) for each in targets))
         await sides.both(lambda fleet: fleet.join(devices))
@@ -104,9 +104,9 @@ async def sides(cluster: Cluster, new_sides: Callable[..., Awaitable[Sides]]) ->
     return await new_sides(cluster, DEVICES)
 
 
-async def _start_tier(bed: Bed, cluster: Cluster) -> InitTier:
+async def _start_tier(bed: Bed, cluster: Cluster, for_emqx: bool = True) -> InitTier:
     tier = InitTier(bed, cluster.nodes)
-    await tier.init()
+    await tier.init(for_emqx)
     await tier.start()
     await tier.until_ready()
     return tier

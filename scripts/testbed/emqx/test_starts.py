@@ -16,7 +16,7 @@ from ..emqx_node import API_PORT
 from ..stream import Target, Transport
 from .devices import Habits
 from .nodes import START_TIMEOUT_S, control
-from .sides import report
+from .sides import assert_no_more, report
 
 WRONG_PASSWORDS = 8
 RIGHT_PASSWORDS = 24
@@ -114,21 +114,38 @@ async def test_power_cuts(sides, cluster, rounds):
     rounds.assert_no_more("right denied")
 
 
+async def restart_all(cluster, rounds, apart_s, name):
+    async def stop(place, node):
+        await asyncio.sleep(place * apart_s)
+        await control("stop", [node])
+
+    await rounds.until_all_are_denied()
+    with rounds.counting(name, "connects", wrong=True):
+        await asyncio.gather(*(stop(place, node) for place, node in enumerate(cluster.nodes)))
+    async with rounds.start():
+        await control("start", cluster.nodes)
+
+
 @pytest.mark.cluster
 @pytest.mark.timeout(STOPS * START_TIMEOUT_S)
 async def test_restarts_of_nodes_that_stop_shortly_after_each_other(cluster, rounds):
-    async def stop(place, node):
-        await asyncio.sleep(place * STOPS_APART_S)
-        await control("stop", [node])
-
     for _ in range(STOPS):
-        await rounds.until_all_are_denied()
-        with rounds.counting("wrong in at a stop", "connects", wrong=True):
-            await asyncio.gather(*(stop(place, node) for place, node in enumerate(cluster.nodes)))
-        async with rounds.start():
-            await control("start", cluster.nodes)
+        await restart_all(cluster, rounds, STOPS_APART_S, "wrong in at a stop")
     assert rounds.ours["wrong stay"] == 0
     rounds.assert_no_more("right denied", "wrong in at a stop")
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(STOPS * START_TIMEOUT_S)
+async def test_restarts_with_a_check_of_the_mqtt_port(cluster, new_sides):
+    """Neither side can see a start or a stop then, so both let some wrong passwords in."""
+    rounds = Rounds(await new_sides(cluster, RIGHT_PASSWORDS, Habits(messages_per_s=1), for_emqx=False), cluster)
+    names = {apart_s: f"wrong in at stops {apart_s} s apart" for apart_s in (STOPS_APART_S, 2)}
+    for _ in range(STOPS // len(names)):
+        for apart_s, name in names.items():
+            await restart_all(cluster, rounds, apart_s, name)
+    for name in ("wrong stay", "right denied", *names.values()):
+        assert_no_more(name, rounds.ours[name], rounds.theirs[name])
 
 
 @pytest.mark.cluster
