@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 const TLS_1_1: u16 = 0x0302;
-const TLS_1_2: u16 = 0x0303;
-const RSA_AES_128_CBC: u16 = 0x002f;
+pub(crate) const TLS_1_2: u16 = 0x0303;
+pub(crate) const RSA_AES_128_CBC: u16 = 0x002f;
 const PSK_AES_128_CCM_8: u16 = 0xc0a8;
 const ECDHE_RSA_AES_128_GCM: u16 = 0xc02f;
 const ECDHE_ECDSA_AES_128_GCM: u16 = 0xc02b;
@@ -24,7 +24,7 @@ const OTHER_PROTOCOL: (u16, &[u8]) = (16, b"\0\x03\x02h2");
 const SSL_2_FORMAT: &[u8] = b"\x80\x1c\x01\x03\x03\0\x03\0\0\0\x10\0\xc0\x2b0123456789abcdef";
 
 /// A `ClientHello` with one cipher suite and no extensions (RFC 5246 §7.4.1.2).
-fn hello(version: u16, suite: u16) -> Vec<u8> {
+pub(crate) fn hello(version: u16, suite: u16) -> Vec<u8> {
     let head = [22, 3, 1, 0, 45, 1, 0, 0, 41];
     [&head[..], &version.to_be_bytes(), &[7; 32], &[0, 0, 2], &suite.to_be_bytes(), &[1, 0]]
         .concat()

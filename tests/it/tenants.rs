@@ -1,5 +1,6 @@
 //! A tenant's pool is reached only under the tenant's CA, and under the name of the certificate.
 
+use crate::legacy_pool::{RSA_AES_128_CBC, TLS_1_2, hello};
 use crate::manual_broker::any;
 use crate::rig::Rig;
 use crate::running::{RunningBinary, free_port};
@@ -12,6 +13,8 @@ use rustix::process::Signal;
 use std::net::SocketAddr;
 use tidegate::config::System;
 use tidegate_tls::{OutboundSettings, OutboundTls, PairSettings, TlsReport};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 
 /// Certificates for `mqtt.example` and for the tenant's `*.b.example`, and a CA for the clients of
 /// each.
@@ -281,6 +284,19 @@ async fn other_listeners_lead_only_the_tenants_devices_to_its_pool() {
     }
     let refused = Client::connect(&Dialer::plain(plain), &Connect::new(Version::V311, "a")).await;
     assert!(matches!(refused, Err(ConnectError::Refused(5))));
+}
+
+#[tokio::test]
+async fn an_old_tls_client_is_not_passed_through_to_a_reserved_pool() {
+    let old = free_port();
+    let keys = format!(
+        "{RULE}\n[[listeners]]\nbind = '{old}'\npool = 'main'\n\
+         tls = {{ cert = 'server', key = 'server', legacy_pool = 'tenant' }}"
+    );
+    let process = Process::start(Files::new(), &keys, "").await;
+    let mut client = TcpStream::connect(old).await.unwrap();
+    client.write_all(&hello(TLS_1_2, RSA_AES_128_CBC)).await.unwrap();
+    process.running.wait_logged(1, "it has no certificate from that tenant's client_ca").await;
 }
 
 #[tokio::test]

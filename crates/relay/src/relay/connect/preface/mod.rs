@@ -48,7 +48,8 @@ pub(crate) async fn read(
         if context.legacy.is_some()
             && let Some(hello) = received.hello.as_ref().filter(|hello| !store.can_serve(hello))
         {
-            return Ok(passthrough::divert_legacy(client, guard, received.wire, hello)?);
+            passthrough::divert_legacy(client, guard, received.wire, hello)?;
+            return route::check_reservation(client, guard);
         }
         let queued_at = Instant::now();
         Box::pin(tls::wait_for_turn(client, guard, received.hello.as_ref())).await?;
@@ -60,7 +61,7 @@ pub(crate) async fn read(
         let waited = queued_at.elapsed();
         let handshake = tls::complete_handshake(client, guard, store, received, by, waited);
         if Box::pin(handshake).await? == tls::Handshake::PassedThrough {
-            return Ok(());
+            return route::check_reservation(client, guard);
         }
         begun = Instant::now();
     }
