@@ -170,6 +170,7 @@ mod tests {
     fn settings(token: Option<&str>, write_token: Option<&str>) -> AdminSettings {
         let secret = |token: &str| AdminToken {
             file: "token".into(),
+            is_stream: false,
             secret: Secret::new(token.to_owned()),
         };
         AdminSettings {

@@ -183,6 +183,8 @@ impl AdminSettings {
 pub struct AdminToken {
     /// The token's file, which is read again when it changes.
     pub file: PathBuf,
+    /// The file was a pipe or a device when it was read, so it cannot be read again.
+    pub is_stream: bool,
     /// The token. It is empty while it is withdrawn.
     pub secret: Secret,
 }

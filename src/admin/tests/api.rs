@@ -386,7 +386,7 @@ fn without_a_token_other_users_get_only_the_page_the_health_checks_and_the_metri
 fn the_user_is_looked_up_only_where_no_token_decides() {
     let server = start_server(None, |_| {});
     let secret = Secret::new("right".to_owned());
-    let token = Some(AdminToken { file: "token".into(), secret });
+    let token = Some(AdminToken { file: "token".into(), is_stream: false, secret });
     let none = AdminSettings::default();
     let read = AdminSettings { token: token.clone(), ..AdminSettings::default() };
     let write = AdminSettings { write_token: token, ..AdminSettings::default() };

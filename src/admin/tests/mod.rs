@@ -439,8 +439,11 @@ struct TestServer {
 }
 
 fn start_server(token: Option<&str>, change: impl FnOnce(&mut AdminLimits)) -> TestServer {
-    let token = token
-        .map(|token| AdminToken { file: "token".into(), secret: Secret::new(token.to_owned()) });
+    let token = token.map(|token| AdminToken {
+        file: "token".into(),
+        is_stream: false,
+        secret: Secret::new(token.to_owned()),
+    });
     let settings = AdminSettings {
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),
         token,

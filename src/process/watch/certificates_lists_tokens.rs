@@ -456,7 +456,11 @@ mod tests {
             (true, 20, &[(15, ""), (21, "new")]),
             (false, 20, &[(15, ""), (21, "new")]),
         ] {
-            let mut token = AdminToken { file: file.clone(), secret: Secret::new("old".into()) };
+            let mut token = AdminToken {
+                file: file.clone(),
+                is_stream: false,
+                secret: Secret::new("old".into()),
+            };
             let mut state = FileState::default();
             let mut updates = Vec::new();
             for second in 0..30 {
@@ -488,7 +492,8 @@ mod tests {
         let file = folder.join("token");
         std::fs::create_dir(&folder).unwrap();
         std::fs::write(&file, "old\n").unwrap();
-        let mut token = AdminToken { file: file.clone(), secret: Secret::new("old".into()) };
+        let mut token =
+            AdminToken { file: file.clone(), is_stream: false, secret: Secret::new("old".into()) };
         let mut state = FileState::default();
         let mut updates = Vec::new();
         for second in 0..30 {

@@ -51,7 +51,7 @@ pub(super) fn read(in_force: &AdminToken) -> Result<Secret, TokenFileError> {
     // A pipe that was named as such cannot be read again. A pipe or a link to /dev/null that has
     // replaced the file has no token.
     let file = &in_force.file;
-    if files::is_stream(file) && (file.starts_with("/dev") || files::is_from_caller(file)) {
+    if files::is_stream(file) && in_force.is_stream {
         return Ok(in_force.secret.clone());
     }
     parse(&System.read(file).map_err(TokenFileError::Read)?, &in_force.secret)
@@ -79,6 +79,15 @@ fn parse(content: &[u8], in_force: &Secret) -> Result<Secret, TokenFileError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stream_keeps_only_a_token_that_has_come_from_it() {
+        for is_stream in [true, false] {
+            let secret = Secret::new("old".into());
+            let token = AdminToken { file: "/dev/null".into(), is_stream, secret };
+            assert_eq!(read(&token).is_ok(), is_stream);
+        }
+    }
 
     #[test]
     fn a_long_token_needs_no_line_feed_to_replace_a_longer_one() {
