@@ -229,7 +229,8 @@ impl Control {
         self.old_process = old_process;
         assembly.predecessors.inherit(inherited.predecessors);
         let file = OrderFile::of(config, self.file.as_ref().map(|(path, _)| path.as_path()));
-        let (mut stored, unreadable) = file.as_ref().map(OrderFile::read).unwrap_or_default();
+        let read = file.as_ref().map(|file| file.read(self.old_process.is_some()));
+        let (mut stored, unreadable) = read.unwrap_or_default();
         stored.orders.extend(inherited.orders);
         let orders = Orders::new(&config.instance.name, Vec::new(), system_clock());
         orders.restore(stored);

@@ -51,6 +51,9 @@ struct SavedOrders {
     /// Set for two weeks after the orders were restored from an old file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     downtime: Option<Downtime>,
+    /// See [`Freshness::Blank`]. The file then only has automatic bans.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    blank: bool,
 }
 
 impl SavedOrders {
@@ -118,17 +121,19 @@ impl OrderFile {
         &self.path
     }
 
-    /// Reads the orders stored by earlier runs of this instance, and by other members that used
-    /// this folder.
-    pub(crate) fn read(&self) -> (StoredOrders, Vec<UnreadableFile>) {
+    /// The files of other members that have used this folder.
+    fn other_paths(&self) -> impl Iterator<Item = PathBuf> {
         let entries = self.path.parent().filter(|_| self.cluster.is_some()).map(std::fs::read_dir);
-        let entries = entries.into_iter().flatten().flatten().flatten();
-        let others = entries.map(|entry| entry.path());
-        let others =
-            others.filter(|path| path.to_string_lossy().ends_with(SUFFIX) && *path != self.path);
+        let paths = entries.into_iter().flatten().flatten().flatten().map(|entry| entry.path());
+        paths.filter(|path| path.to_string_lossy().ends_with(SUFFIX) && *path != self.path)
+    }
+
+    /// Reads the orders stored by earlier runs of this instance, and by other members that used
+    /// this folder. `is_upgrade`: a running process has handed over newer ones than any old file.
+    pub(crate) fn read(&self, is_upgrade: bool) -> (StoredOrders, Vec<UnreadableFile>) {
         let mut files = Vec::new();
         let mut unreadable = Vec::new();
-        for path in [self.path.clone()].into_iter().chain(others) {
+        for path in [self.path.clone()].into_iter().chain(self.other_paths()) {
             match load(&path) {
                 Ok(saved) => files.extend(
                     saved.filter(|saved| path == self.path || saved.cluster == self.cluster),
@@ -139,7 +144,9 @@ impl OrderFile {
                 }
             }
         }
-        (combine(files, wall_ms()), unreadable)
+        let now_ms = wall_ms();
+        files.retain(|file| !(is_upgrade && file.is_outdated_at(now_ms)));
+        (combine(files, now_ms), unreadable)
     }
 
     /// Replaces the file atomically. `is_unread`: it could not be read at the start, so it stays
@@ -151,6 +158,10 @@ impl OrderFile {
                 "the file could not be read, and stays until it is moved away",
             ));
         };
+        // An empty table is only stored to replace older files.
+        if view.all.is_empty() && former.is_none() && self.other_paths().next().is_none() {
+            return Ok(());
+        }
         let saved_ms = wall_ms();
         let may_be_replaced = |former: &SavedOrders| {
             self.cluster.is_some()
@@ -168,6 +179,7 @@ impl OrderFile {
             orders: Vec::clone(&view.all),
             lifted: view.lifted.clone(),
             downtime: view.freshness.downtime(),
+            blank: view.freshness == Freshness::Blank,
         };
         // Bans name clients and have the operators' reasons, which the API shows only to some.
         files::write_private(&self.path, &serde_json::to_vec_pretty(&saved)?, true)
@@ -210,7 +222,6 @@ impl OrderFile {
                 }
             };
             let now = Arc::clone(&view.borrow_and_update());
-            // A table that has become empty is stored, too: it is what replaces older files.
             let is_blank = now.all.is_empty() && now.freshness == Freshness::Blank;
             let is_written = now.all == written.all && now.freshness == written.freshness;
             if is_blank || is_written && !is_due {
@@ -252,13 +263,13 @@ impl OrderFile {
 /// The orders of the newest file, however old it is, and of those whose removals it still knows.
 /// Former containers leave their files behind for good.
 fn combine(mut files: Vec<SavedOrders>, now_ms: u64) -> StoredOrders {
-    let Some(newest) = files.iter().max_by_key(|file| file.saved_ms) else {
-        return StoredOrders::default();
-    };
-    let freshness = Freshness::of_file(newest.saved_ms, newest.downtime, now_ms);
-    // A file from a clock that was ahead must not outdate the others.
-    let newest_ms = newest.saved_ms.min(now_ms);
-    files.retain(|file| !file.is_outdated_at(newest_ms));
+    let mut freshness = Freshness::Blank;
+    if let Some(newest) = files.iter().filter(|file| !file.blank).max_by_key(|file| file.saved_ms) {
+        freshness = Freshness::of_file(newest.saved_ms, newest.downtime, now_ms);
+        // A file from a clock that was ahead must not outdate the others.
+        let newest_ms = newest.saved_ms.min(now_ms);
+        files.retain(|file| !file.is_outdated_at(newest_ms));
+    }
     let mut stored = StoredOrders { freshness, ..StoredOrders::default() };
     for file in files {
         stored.orders.extend(file.orders);
@@ -345,23 +356,27 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tidegate-orders-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let [own, other] = ["lb-1", "lb-2"].map(|name| file(&folder, name, Some("blue")));
-        assert_eq!(own.read().0.orders, []);
+        assert_eq!(own.read(false).0.orders, []);
         let lifted = LiftedOrders::from("1,2,3".to_owned());
         let view = OrdersView { lifted: lifted.clone(), ..view_of(vec![order()]) };
         own.write(&view, false).unwrap();
         let mode = std::os::unix::fs::MetadataExt::mode(&own.path.metadata().unwrap());
         assert_eq!(mode & 0o777, 0o600, "only the own user reads them");
-        assert_eq!(own.read().0.lifted, lifted);
-        assert_eq!(own.read().0.orders, [order()]);
-        assert_eq!(other.read().0.orders, [order()], "containers change their names");
-        assert_eq!(file(&folder, "lb-2", Some("green")).read().0.orders, []);
-        assert_eq!(file(&folder, "lb-2", None).read().0.orders, []);
+        assert_eq!(own.read(false).0.lifted, lifted);
+        assert_eq!(own.read(false).0.orders, [order()]);
+        assert_eq!(other.read(false).0.orders, [order()], "containers change their names");
+        assert_eq!(file(&folder, "lb-2", Some("green")).read(false).0.orders, []);
+        assert_eq!(file(&folder, "lb-2", None).read(false).0.orders, []);
 
         let text = std::fs::read_to_string(&own.path).unwrap();
         std::fs::write(&own.path, &text[..50]).unwrap();
-        assert_eq!(own.read().0.orders, []);
-        assert_eq!(other.read().1[0].path, own.path, "it may be the former file of a container");
-        assert_eq!(file(&folder, "lb-2", None).read().1, []);
+        assert_eq!(own.read(false).0.orders, []);
+        assert_eq!(
+            other.read(false).1[0].path,
+            own.path,
+            "it may be the former file of a container"
+        );
+        assert_eq!(file(&folder, "lb-2", None).read(false).1, []);
         own.write(&view, false).unwrap_err();
         assert_eq!(std::fs::read_to_string(&own.path).unwrap(), text[..50]);
         std::fs::remove_dir_all(folder).unwrap();
@@ -376,15 +391,20 @@ mod tests {
         for file in [&own, &other] {
             std::fs::write(&file.path, old.to_string()).unwrap();
         }
-        let (stored, _) = own.read();
+        let (stored, _) = own.read(false);
         assert_eq!(stored.orders, [order(), order()]);
         assert_eq!(stored.freshness.downtime().map(|downtime| downtime.from_ms), Some(5000));
 
+        assert_eq!(own.read(true).0.orders, [], "the running process had dropped them");
+
         let freshness = stored.freshness;
         own.write(&OrdersView { freshness, ..view_of(vec![order()]) }, false).unwrap();
-        assert_eq!(own.read().0.freshness, freshness, "a restart does not make them newer");
-        own.write(&view_of(Vec::new()), false).unwrap();
-        let (stored, _) = other.read();
+        assert_eq!(own.read(false).0.freshness, freshness, "a restart does not make them newer");
+        own.write(&view_of(vec![order()]), false).unwrap();
+        assert_eq!(own.read(false).0.freshness, freshness, "nor does an automatic ban");
+        let empty = OrdersView { freshness: Freshness::Current, ..view_of(Vec::new()) };
+        own.write(&empty, false).unwrap();
+        let (stored, _) = other.read(false);
         assert_eq!((stored.orders, stored.freshness), (Vec::new(), Freshness::Current));
         let copy = std::fs::read_to_string(folder.join("lb-1.orders.json.old-5"));
         assert_eq!(copy.unwrap(), old.to_string());
@@ -401,7 +421,8 @@ mod tests {
         }
         let view = view_of(vec![order()]);
         let (_sender, view) = watch::channel(Arc::new(view));
-        let (state, states) = watch::channel(StoreState { error: None, unreadable: own.read().1 });
+        let (state, states) =
+            watch::channel(StoreState { error: None, unreadable: own.read(false).1 });
         let later = async || {
             tokio::time::sleep(3 * RETRY_INTERVAL).await;
             let state = states.borrow();
@@ -422,7 +443,7 @@ mod tests {
             () = own.clone().store_changes(view, state) => unreachable!("the view has a sender"),
             () = observe => {}
         }
-        assert_eq!(own.read().0.orders, [order()]);
+        assert_eq!(own.read(false).0.orders, [order()]);
         std::fs::remove_dir_all(folder).unwrap();
     }
 
@@ -449,7 +470,7 @@ mod tests {
             () = store_changes => {}
             ((), ()) = async { tokio::join!(create_folder, observe) } => {}
         }
-        assert_eq!(file.read().0.orders, [order()]);
+        assert_eq!(file.read(false).0.orders, [order()]);
         drop(sender);
         std::fs::remove_dir_all(folder).unwrap();
     }

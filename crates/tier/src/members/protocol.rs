@@ -19,7 +19,6 @@ use crate::members::record::{MemberPhase, MemberTag, MemberUpdate};
 use crate::members::table::{ApplyOutcome, MemberQuery, MemberTable, Outgoing, UpdateOrigin};
 use crate::members::timing::{HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_IN_DOUBT, PUSH_DELAY};
 use crate::members::view::{ClusterView, Staleness};
-use crate::orders::EMPTY_DIGEST;
 use crate::orders::book::OrderBook;
 use crate::orders::freshness::{Freshness, Meeting};
 use std::collections::BTreeMap;
@@ -323,8 +322,10 @@ impl MemberProtocol {
     }
 
     fn merge_orders(&mut self, update: &mut MemberUpdate, from: SocketAddr, now: ClockReading) {
-        let Some(implied) = implied_freshness(update) else { return };
-        let freshness = codec::take_freshness(&mut update.sections).unwrap_or(implied);
+        if !tells_of_orders(update) {
+            return;
+        }
+        let freshness = codec::take_freshness(&mut update.sections);
         let digest = update.heartbeat.as_ref().map(|heartbeat| heartbeat.orders);
         let before = self.orders.view();
         match self.orders.meet(freshness, now.wall_ms) {
@@ -409,10 +410,9 @@ impl MemberProtocol {
         }
         if let Message::Push(update) | Message::Heartbeat(update) | Message::Reply(update) =
             &mut message
-            && let Some(implied) = implied_freshness(update)
+            && tells_of_orders(update)
         {
-            let freshness = Some(self.orders.view().freshness).filter(|own| *own != implied);
-            update.sections.extend(freshness.and_then(codec::freshness_section));
+            update.sections.extend(codec::freshness_section(self.orders.view().freshness));
         }
         self.messages.push(AddressedMessage { message, to });
     }
@@ -540,12 +540,9 @@ fn until_next_heartbeat(unix_ms: u64) -> Duration {
     if rest < HEARTBEAT_INTERVAL / 2 { rest + HEARTBEAT_INTERVAL } else { rest }
 }
 
-/// `None`: the message says nothing about its sender's orders.
-fn implied_freshness(update: &MemberUpdate) -> Option<Freshness> {
-    match &update.heartbeat {
-        Some(heartbeat) => Some(Freshness::implied(heartbeat.orders != EMPTY_DIGEST)),
-        None => (!update.orders.is_empty()).then_some(Freshness::Current),
-    }
+/// Whether the message has its sender's orders, or their digest.
+const fn tells_of_orders(update: &MemberUpdate) -> bool {
+    update.heartbeat.is_some() || !update.orders.is_empty()
 }
 
 #[cfg(test)]

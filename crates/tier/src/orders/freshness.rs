@@ -53,11 +53,6 @@ impl Freshness {
         Self::Restored(Downtime { from_ms: when_saved.as_of_ms(saved_ms), until_ms: now_ms })
     }
 
-    /// What a member means that sends no freshness, which saves the bytes in the usual cases.
-    pub const fn implied(has_orders: bool) -> Self {
-        if has_orders { Self::Current } else { Self::Blank }
-    }
-
     /// The downtime of a restored table.
     pub const fn downtime(self) -> Option<Downtime> {
         match self {

@@ -43,9 +43,6 @@ pub const BANS_MAX: usize = 1024;
 /// tier may exceed [`ACTIVE_MAX`].
 pub const STORED_MAX: usize = 1024;
 
-/// The [digest](OrderTable::digest) of a table without orders.
-pub const EMPTY_DIGEST: u64 = 0x2D06_8005_38D3_94C2;
-
 /// Maximum length of a reason, bytes.
 pub const REASON_BYTES_MAX: usize = 100;
 

@@ -288,8 +288,3 @@ proptest! {
         prop_assert_eq!(one, merged(&orders));
     }
 }
-
-#[test]
-fn an_empty_table_has_the_empty_digest() {
-    assert_eq!(OrderTable::default().digest(), EMPTY_DIGEST);
-}
