@@ -23,13 +23,14 @@ RIGHT_PASSWORDS = 24
 POWER_CUTS, STOPS, WAITS = 10, 20, 5
 # One node then refuses connections already, while the next is in the middle of its stop.
 STOPS_APART_S = 0.6
+SUBSCRIBED_AFTER_S = 2
 
 
 class Rounds:
     """Counts devices, behind tidegate and behind HAProxy. A device counts once in each round."""
 
-    def __init__(self, sides, cluster):
-        self._sides, self._cluster = sides, cluster
+    def __init__(self, sides, cluster, sees_starts=True):
+        self._sides, self._cluster, self._sees_starts = sides, cluster, sees_starts
         self._wrong = {fleet: fleet.add(WRONG_PASSWORDS, "a-wrong-password") for fleet in (sides.ours, sides.theirs)}
         self._sums = {fleet: Counter() for fleet in self._wrong}
         self.ours, self.theirs = self._sums.values()
@@ -59,6 +60,8 @@ class Rounds:
             yield
             await self._cluster.until_formed()
             await self._sides.tier.until_ready()
+            if not self._sees_starts:
+                await self._sides.both(self._close_unsubscribed)
             await self._sides.both(lambda fleet: fleet.until_served())
         for fleet, wrong in self._wrong.items():
             connected = {client["clientid"] for client in await self._cluster.clients(fleet.name)}
@@ -70,6 +73,15 @@ class Rounds:
                 await self._cluster.api(f"clients/{device.id}", "DELETE")
         print()
         report(dict(self.ours), dict(self.theirs))
+
+    async def _close_unsubscribed(self, fleet):
+        """A starting node denies subscriptions, too, and the devices only ask again after their next login."""
+        await eventually(lambda: all(device.is_connected for device in fleet.devices), within_s=START_TIMEOUT_S)
+        await asyncio.sleep(SUBSCRIBED_AFTER_S)
+        unsubscribed = {client["clientid"] for client in await self._cluster.clients(fleet.name) if not client["subscriptions_cnt"]}
+        for name in unsubscribed & {device.id for device in fleet.devices}:
+            self._sums[fleet]["subscription denied"] += 1
+            await self._cluster.api(f"clients/{name}", "DELETE")
 
     def assert_no_more(self, *names):
         for name in names:
@@ -139,12 +151,13 @@ async def test_restarts_of_nodes_that_stop_shortly_after_each_other(cluster, rou
 @pytest.mark.timeout(STOPS * START_TIMEOUT_S)
 async def test_restarts_with_a_check_of_the_mqtt_port(cluster, new_sides):
     """Neither side can see a start or a stop then, so both let some wrong passwords in."""
-    rounds = Rounds(await new_sides(cluster, RIGHT_PASSWORDS, Habits(messages_per_s=1), for_emqx=False), cluster)
+    sides = await new_sides(cluster, RIGHT_PASSWORDS, Habits(messages_per_s=1), for_emqx=False)
+    rounds = Rounds(sides, cluster, sees_starts=False)
     names = {apart_s: f"wrong in at stops {apart_s} s apart" for apart_s in (STOPS_APART_S, 2)}
     for _ in range(STOPS // len(names)):
         for apart_s, name in names.items():
             await restart_all(cluster, rounds, apart_s, name)
-    for name in ("wrong stay", "right denied", *names.values()):
+    for name in ("wrong stay", "right denied", "subscription denied", *names.values()):
         assert_no_more(name, rounds.ours[name], rounds.theirs[name])
 
 
