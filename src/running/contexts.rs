@@ -169,7 +169,12 @@ impl Builder<'_> {
         // With routes, the client's own TLS goes through to the broker and is not encrypted again.
         let outbound = running.settings.tls.clone().filter(|_| settings.routes.is_none());
         let outbound = outbound.map(Arc::new);
-        let tenants = tenants.get(name).filter(|_| !settings.is_client_auth_optional());
+        // Beside `client_ca`, a `legacy_pool` needs the operator's word that its brokers verify the
+        // clients.
+        let brokers_verify = settings.routes.is_some()
+            && settings.tls.as_ref().is_some_and(|tls| tls.clients.ca.is_some());
+        let tenants =
+            tenants.get(name).filter(|_| !settings.is_client_auth_optional() && !brokers_verify);
         let zones = running.settings.pool.zones.clone().filter(|zones| zones.own.is_some());
         let zones = zones.map(Arc::new);
         let contexts = worker_slots.iter().enumerate().map(|(worker, worker_slot)| {

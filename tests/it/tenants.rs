@@ -287,16 +287,23 @@ async fn other_listeners_lead_only_the_tenants_devices_to_its_pool() {
 }
 
 #[tokio::test]
-async fn an_old_tls_client_is_not_passed_through_to_a_reserved_pool() {
-    let old = free_port();
+async fn an_old_tls_client_is_only_passed_to_a_reserved_pool_whose_brokers_verify_it() {
+    let [open, verified] = [(); 2].map(|()| free_port());
+    let tls = "pool = 'main'\ntls.cert = 'server'\ntls.key = 'server'\ntls.legacy_pool = 'tenant'";
     let keys = format!(
-        "{RULE}\n[[listeners]]\nbind = '{old}'\npool = 'main'\n\
-         tls = {{ cert = 'server', key = 'server', legacy_pool = 'tenant' }}"
+        "{RULE}\n[[listeners]]\nbind = '{open}'\n{tls}\n[[listeners]]\nbind = '{verified}'\n{tls}\n\
+         tls.client_ca = 'theirs'\ntls.legacy_brokers_enforce = true"
     );
     let process = Process::start(Files::new(), &keys, "").await;
-    let mut client = TcpStream::connect(old).await.unwrap();
-    client.write_all(&hello(TLS_1_2, RSA_AES_128_CBC)).await.unwrap();
+    let send_hello = async |addr| {
+        let mut client = TcpStream::connect(addr).await.unwrap();
+        client.write_all(&hello(TLS_1_2, RSA_AES_128_CBC)).await.unwrap();
+        client
+    };
+    let _refused = send_hello(open).await;
     process.running.wait_logged(1, "it has no certificate from that tenant's client_ca").await;
+    drop(send_hello(verified).await);
+    process.running.wait_logged(1, &format!("endpoint={} why", process.broker.addr())).await;
 }
 
 #[tokio::test]
