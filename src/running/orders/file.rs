@@ -169,9 +169,13 @@ impl OrderFile {
                 && former.orders.iter().any(|order| order.word.is_active(saved_ms))
         };
         if let Some(former) = former.filter(may_be_replaced) {
-            let mut copy = self.path.clone().into_os_string();
-            copy.push(format!(".old-{}", former.saved_ms / 1000));
-            files::write_private(copy.as_ref(), &files::read(&self.path, LIST_BYTES_MAX)?, true)?;
+            let copy = self.path.with_extension(format!("json.old-{}", former.saved_ms / 1000));
+            files::write_private(&copy, &files::read(&self.path, LIST_BYTES_MAX)?, true)?;
+            tracing::warn!(
+                copy = %copy.display(),
+                "the stored runtime overrides are older than a week, so they only apply unless there are much newer ones; \
+                 `tidegate bans` and `tidegate drains` show what is in force"
+            );
         }
         let saved = SavedOrders {
             cluster: self.cluster.clone(),
@@ -401,7 +405,8 @@ mod tests {
         own.write(&OrdersView { freshness, ..view_of(vec![order()]) }, false).unwrap();
         assert_eq!(own.read(false).0.freshness, freshness, "a restart does not make them newer");
         own.write(&view_of(vec![order()]), false).unwrap();
-        assert_eq!(own.read(false).0.freshness, freshness, "nor does an automatic ban");
+        let as_of_ms = own.read(false).0.freshness.as_of_ms(wall_ms());
+        assert_eq!(as_of_ms, 5000, "nor does an automatic ban");
         let empty = OrdersView { freshness: Freshness::Current, ..view_of(Vec::new()) };
         own.write(&empty, false).unwrap();
         let (stored, _) = other.read(false);
