@@ -208,7 +208,9 @@ mod tests {
             ("ub", &[1], 0),
         ] {
             let mut pool = Fixture::new(brokers);
-            refusing.iter().for_each(|broker| pool.refuse(*broker));
+            for broker in refusing {
+                pool.refuse(*broker);
+            }
             assert_eq!(pool.waiting_of_12(), expected, "{brokers} {refusing:?}");
         }
     }
@@ -222,7 +224,7 @@ mod tests {
             } else {
                 pool.observe("ruu");
             }
-            pool.now += SUSPECTED_FOR - Duration::from_millis(1);
+            pool.now += Duration::from_millis(5999);
             pool.refuse(1);
             pool.observe("ruu");
             assert_eq!(pool.waiting_of_12(), 4);
