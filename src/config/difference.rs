@@ -70,7 +70,7 @@ fn compare(
 }
 
 /// A listener of each protocol, by its name, and a pool, with defaults, or with values that no real
-/// configuration has.
+/// configuration has. Without `ca`, each reload would verify all CAs of the system.
 const BASELINE: &str = r#"
 bans = {}
 [[listeners]]
@@ -94,7 +94,7 @@ source = { concurrent = 99_999_999 }
 [pools.any]
 endpoints = ["127.0.0.1:4"]
 admission = { connects_per_second = 999_999 }
-tls = {}
+tls = { ca = "/dev/null" }
 load = {}
 "#;
 
@@ -167,7 +167,8 @@ mod tests {
         let old = effective_json(&format!("{listener}{pool}"));
         let more = "[[listeners]]\nname = \"wss\"\nbind = \"0.0.0.0:8084\"\nprotocol = \"mqtt-ws\"\npool = \"more\"\nbacklog = 7\n\
                     tls = { cert = \"/dev/null\", key = \"/dev/null\", min_version = \"1.3\" }\n";
-        let other = "[pools.more]\nendpoints = [\"10.0.0.2:1883\"]\npolicy = \"round-robin\"\nhealth = { fall = 9 }\n";
+        let other = "[pools.more]\nendpoints = [\"10.0.0.2:1883\"]\npolicy = \"round-robin\"\nhealth = { fall = 9 }\n\
+                     tls = { verify = false }\n";
         let new = effective_json(&format!("{listener}{more}{pool}{other}"));
         let found = differences(&old, &new);
         let found: Vec<_> = found.iter().map(ToString::to_string).collect();
@@ -175,7 +176,7 @@ mod tests {
             found,
             [
                 r#"listeners.wss: new: {"backlog":7,"bind":"0.0.0.0:8084","name":"wss","pool":"more","tls":{"min_version":"1.3"}}"#,
-                r#"pools.more: new: {"endpoints":[{"address":"10.0.0.2:1883"}],"health":{"fall":9},"policy":"round-robin"}"#,
+                r#"pools.more: new: {"endpoints":[{"address":"10.0.0.2:1883"}],"health":{"fall":9},"policy":"round-robin","tls":{"verify":false}}"#,
             ]
         );
     }
