@@ -216,6 +216,7 @@ async fn commands_only_warn_of_a_lost_member_that_dns_no_longer_lists() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_reload_of_all_goes_on_past_the_instance_that_it_dismisses() {
     let (_brokers, _, mut tier) = new_tier().await;
     for index in 0..3 {

@@ -5,7 +5,7 @@
 
 use crate::live::run_cli;
 use crate::ports::{self, Network};
-use crate::running::{BINARY, RunningBinary};
+use crate::running::{BINARY, RunningBinary, final_output};
 use crate::support::brokers::Broker;
 use crate::support::certs::Folder;
 use crate::support::client::{Client, ConnectError, Dialer};
@@ -167,8 +167,8 @@ protocol = "mqtt"
     pub(crate) async fn output(&self, index: usize, args: &[&str]) -> Output {
         let mut command = Command::new(BINARY);
         command.args(args).args(["--admin", &format!("http://{}", self.admin(index))]);
-        let output = tokio::task::spawn_blocking(move || command.output());
-        output.await.unwrap().unwrap()
+        let output = tokio::task::spawn_blocking(move || final_output(&mut command));
+        output.await.unwrap()
     }
 
     /// Body of a GET; empty while the instance does not answer.

@@ -73,7 +73,8 @@ async fn wait_counted(tier: &Tier, own: u32, old: u32) {
         (joined, tier.metric(0, "tidegate_old_process_connections").await)
     };
     let expected = (f64::from(own), f64::from(old));
-    wait::for_value(&format!("the counts {expected:?}"), read, |counts| *counts == expected).await;
+    wait::for_paced_work(&format!("the counts {expected:?}"), read, |counts| *counts == expected)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,7 +185,7 @@ async fn why_claims_to_remember_nothing_beside_an_old_process_that_it_cannot_ask
 /// Waits until the first instance reports that its memory of ended connections begins later.
 async fn wait_reach_after(tier: &Tier, unix_ms: u64) {
     let read = async || tier.json(0, "/api/v1/clients/a").await["memory"][0]["since_ms"].as_u64();
-    wait::for_value("a later reach", read, |since_ms| *since_ms > Some(unix_ms)).await;
+    wait::for_paced_work("a later reach", read, |since_ms| *since_ms > Some(unix_ms)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -226,15 +226,14 @@ impl LiveInstance {
 
     /// Changes the configuration and runs `tidegate reload`. Returns exit code and output.
     fn reload(&self, more: &str, rest: &str) -> (i32, String) {
-        self.reload_text(&(head(self.admin, more) + rest))
+        self.reload_text(&(head(self.admin, more) + rest), &[])
     }
 
-    fn reload_text(&self, text: &str) -> (i32, String) {
+    fn reload_text(&self, text: &str, options: &[&str]) -> (i32, String) {
         self.process.folder.write("tidegate.toml", text);
-        let output = Command::new(env!("CARGO_BIN_EXE_tidegate"))
-            .args(["reload", "--admin", &self.admin.to_string()])
-            .output()
-            .unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        command.args(["reload", "--admin", &self.admin.to_string()]).args(options);
+        let output = crate::running::final_output(&mut command);
         let text = [output.stdout, output.stderr].concat();
         (output.status.code().unwrap(), String::from_utf8(text).unwrap())
     }
@@ -302,8 +301,9 @@ async fn listeners_pools_and_weights_change_without_affecting_clients_of_remaini
     let rest = listener("devices", first, "one", "max_connections = 2")
         + &listener("new", third, "one", "")
         + &pool("one", &[(one, 3), (two, 1)]);
-    let (code, output) = live.reload("[log]\nlevel = \"debug\"", &rest);
-    assert_eq!(code, 0, "{output}");
+    let text = head(live.admin, "[log]\nlevel = \"debug\"") + &rest;
+    // Unlike a reload, a check names the changes also when it is repeated.
+    let (_, output) = live.reload_text(&text, &["--check"]);
     for line in [
         format!("pools.one.endpoints.{one}.weight: 1 -> 3"),
         "log.level: \"info\" -> \"debug\"".to_owned(),
@@ -314,6 +314,8 @@ async fn listeners_pools_and_weights_change_without_affecting_clients_of_remaini
     ] {
         assert!(output.contains(&line), "{line} in\n{output}");
     }
+    let (code, output) = live.reload_text(&text, &[]);
+    assert_eq!(code, 0, "{output}");
     assert!(stays.is_served().await);
     let _other = Device::connect(third, "by the new one").await;
     let _second = Device::connect(first, "by the old one").await;
@@ -324,7 +326,7 @@ async fn listeners_pools_and_weights_change_without_affecting_clients_of_remaini
     live.process.wait_logged(1, "removed pool drained pool=\"two\"").await;
     assert!(stays.is_served().await);
     live.process.wait_logged(0, "ERROR").await;
-    let (code, output) = live.reload("[log]\nlevel = \"debug\"", &rest);
+    let (code, output) = live.reload_text(&text, &[]);
     assert!(code == 0 && output.contains("nothing else was new"), "{output}");
 }
 
@@ -352,7 +354,7 @@ async fn a_removed_pool_waits_for_clients_that_are_still_connecting() {
     wait::within("it is accepted", accepted).await.unwrap();
     let rest = listener("mqtt", first, "one", "") + &pool("one", &[(live.brokers[0].addr(), 1)]);
     let patient = head(live.admin, "").replace("grace = \"0s\"", "grace = \"30s\"") + &rest;
-    let (code, output) = live.reload_text(&patient);
+    let (code, output) = live.reload_text(&patient, &[]);
     assert_eq!(code, 0, "{output}");
     // Both pools are checked at the same times.
     let gone = |name: &str| format!("removed pool drained pool=\"{name}\"");

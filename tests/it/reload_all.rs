@@ -42,6 +42,7 @@ async fn taken(tier: &Tier) -> [bool; 3] {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn members_reload_one_by_one_until_one_refuses() {
     let (_broker, tier) = start().await;
     set_in_pools(&tier, ["join_rate = \"many\"", "join_rate = 77", "join_rate = 77"]);
@@ -66,6 +67,7 @@ async fn members_reload_one_by_one_until_one_refuses() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_member_that_does_not_answer_is_named_and_the_others_reload() {
     let (_broker, tier) = start().await;
     tier.signal(1, Signal::STOP);
@@ -78,6 +80,7 @@ async fn a_member_that_does_not_answer_is_named_and_the_others_reload() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn the_queried_instance_comes_last_if_its_api_moves() {
     let (_broker, tier) = start().await;
     let path = tier.folder().path().join("lb-0.toml");

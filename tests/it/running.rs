@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Child, Command, ExitStatus, Output};
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_tidegate");
 
@@ -22,6 +22,15 @@ pub(crate) fn binary_after(setup: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("{setup}\nexec \"$@\""), "sh", BINARY]);
     shell
+}
+
+/// Runs a command of the binary. On a busy machine, a reload can take longer than the instance waits
+/// for its result. It is then ordered again, which finds the same mistakes, but no more changes.
+pub(crate) fn final_output(command: &mut Command) -> Output {
+    let is_final =
+        |output: &Output| !String::from_utf8_lossy(&output.stderr).contains("still reading files");
+    let mut outputs = std::iter::repeat_with(|| command.output().unwrap()).take(20);
+    outputs.find(is_final).expect("a reload that ends")
 }
 
 pub(crate) struct RunningBinary {

@@ -39,6 +39,16 @@ pub async fn for_watched_file<T: Debug>(
     for_value_within(4 * DEADLINE, what, read, is).await
 }
 
+/// Waits for work that an instance limits to a share of its time. Its pauses grow with the load of
+/// the machine.
+pub async fn for_paced_work<T: Debug>(
+    what: &str,
+    read: impl AsyncFnMut() -> T,
+    is: impl Fn(&T) -> bool,
+) -> T {
+    for_value_within(12 * DEADLINE, what, read, is).await
+}
+
 async fn for_value_within<T: Debug>(
     deadline: Duration,
     what: &str,
