@@ -201,7 +201,7 @@ async def test_waiting_clients_cost_no_cpu_time(bed):
     assert waiting_us - idle_us < 3 * WAITING
 
 
-async def logins_after_return(bed, pool=""):
+async def logins_after_return(bed, pool):
     """Returns their times at the broker. Each client has to get in, with one login."""
     _, broker, clients = await let_clients_wait(bed, pool)
     await asyncio.sleep(1)
@@ -218,10 +218,6 @@ async def logins_after_return(bed, pool=""):
 async def test_admission_holds_when_a_broker_returns_to_waiting_clients(bed, rate):
     logins = await logins_after_return(bed, f"admission.connects_per_second = {rate}")
     assert most_in_a_second(logins) <= 1.1 * rate
-
-
-async def test_waiting_clients_get_in_with_one_login_each(bed):
-    await logins_after_return(bed)
 
 
 class Recorder:
