@@ -1,14 +1,13 @@
 #!/usr/bin/env bash
-# Runs the tests: ./scripts/test.sh [--steady | --release | --search | --all | --twenty SECTION [COMMAND] | --list | SECTION...]
+# Runs the tests: ./scripts/test.sh [--commit | --release [--status] | --weekly | --list | SECTION...]
 #
 # (nothing)  the quick gate: unit tests, integration tests and one tier with mosquitto, all unoptimised. The last line counts the tests.
-# --steady   what the commit gate, .ci/run, adds to the quick gate: lints, simulations, and tests of the binary that ships
-# --release  the release gate: recorded seeds, real time, HAProxy, containers. Run it again to resume it; `--release --status` prints its table.
-# --all      these three in a row
-# --search   plays fresh seeds, and each that fails with the last release, too. It fails on a regression. SEED repeats or resumes a search.
-# --twenty   lets a section that has failed in real time count again, if the failed test's COMMAND, or else the section, passes 20 times in a row
+# --commit   the commit gate, which .ci/run starts: the quick gate, the lints and the simulations
+# --release  the release gate: the binary that ships, its packages, the last release, real time, HAProxy and containers.
+#            With --status, it only prints its table for this commit.
+# --weekly   measurements, fresh seeds, Kubernetes and the large guest. It reports, and a failed section does not make it fail.
 # SECTION    only these. They take the binaries in TIDEGATE, LOADGEN and RELEASED, if set, instead of building them.
-#            SEED replaces the first of the recorded seeds.
+#            SEED is the first of their seeds.
 #
 # It installs nothing and needs no root: missing programs are unpacked into target/tools. The last lines name each test that was skipped,
 # and what would let it run. The quick gate needs no particular port.
@@ -34,8 +33,12 @@ CDPATH='' cd "$(dirname "$0")/.."
 . scripts/gates/quick.sh
 # shellcheck source=scripts/gates/commit.sh
 . scripts/gates/commit.sh
+# shellcheck source=scripts/gates/programs.sh
+. scripts/gates/programs.sh
 # shellcheck source=scripts/gates/release.sh
 . scripts/gates/release.sh
+# shellcheck source=scripts/gates/weekly.sh
+. scripts/gates/weekly.sh
 
 # As in the demo, whose crates the tests then reuse. CARGO_INCREMENTAL=1 makes the first build slower, and those after an edit quicker.
 export CARGO_PROFILE_DEV_INCREMENTAL=false CARGO_PROFILE_SIM_INCREMENTAL=false
@@ -53,28 +56,23 @@ reject() {
     exit 64
 }
 
-if [ "$*" = --search ]; then export SEED=${SEED:-$(date +%s)000}; else export SEED=${SEED:-$RECORDED_SEED}; fi
+if [ "$*" = --weekly ]; then export SEED=${SEED:-$(date +%s)000}; else export SEED=${SEED:-$RECORDED_SEED}; fi
 [[ $SEED =~ ^[1-9][0-9]*$ ]] || reject "SEED is no positive number: $SEED"
 case "$*" in
 --list)
-    for gate in quick commit release; do
-        printf '%s gate:\n' "$gate"
+    for gate in quick commit programs release weekly; do
+        printf '%s:\n' "$gate"
         sed -n 's/^run_\([a-z0-9-]*\)() .*/  \1/p' "scripts/gates/$gate.sh"
     done
     exit
     ;;
 --help | -h) exec sed -n '2,/^set /s/^# \?//p' scripts/test.sh ;;
---all)
-    [ -z "$(git status --porcelain)" ] || reject "the release gate needs a checkout without changes"
-    .ci/run
-    exec scripts/test.sh --release
-    ;;
-"" | --steady | --release | "--release --status" | --search | "--twenty "*)
+"" | --commit | --release | "--release --status" | --weekly)
     # A gate tests this checkout, with its own seeds, and writes no expected results.
     unset TIDEGATE LOADGEN RELEASED UPDATE "${!TIDEGATE_SIM_@}"
-    [ "$*" = --search ] || SEED=$RECORDED_SEED
+    [ "$*" = --weekly ] || SEED=$RECORDED_SEED
     ;;
--* | *" -"*) reject "usage: $0 [--steady | --release [--status] | --search | --all | --twenty SECTION [COMMAND] | --list | --help | SECTION...]" ;;
+-* | *" -"*) reject "usage: $0 [--commit | --release [--status] | --weekly | --list | --help | SECTION...]" ;;
 *)
     for name in "$@"; do
         declare -F -- "run_$name" >/dev/null || reject "no section \"$name\"; --list names them"
@@ -83,14 +81,7 @@ case "$*" in
     ;;
 esac
 
-if [ "${1-}" = --twenty ]; then
-    declare -F -- "run_${2-}" >/dev/null || reject "no section \"${2-}\"; --list names them"
-    # With CI=true, a skip is no pass.
-    [ $# -gt 2 ] || set -- "$@" env CI=true scripts/test.sh "$2"
-    for run in {1..20}; do "${@:3}" || { printf 'run %d of 20 has FAILED\n' "$run" && exit 1; }; done
-    rm -f "${debug%/*}/release-gate/$2.failed"
-    exec printf '%s counts again; this has passed 20 times in a row: %s\n' "$2" "${*:3}"
-elif [[ ${1-} == --release || ${1-} == --search ]]; then
+if [[ ${1-} == --release || ${1-} == --weekly ]]; then
     # Outside of the virtual environment, pyenv's python3 would put itself first in the PATH of all sections.
     if [ $# -eq 1 ]; then need_python; else need python3=python3; fi
     exec python3 -u -m gates "$@"
@@ -103,10 +94,7 @@ export TIDEGATE_SKIPS=$scratch/skips PYTEST_PLUGINS=testbed.machine
 printf 'The tests install nothing. Programs that they need and do not find are downloaded into %s.\n' "$TIDEGATE_TOOLS"
 case "$*" in
 "") quick_gate ;;
---steady)
-    steady_sections
-    conclude "the steady sections"
-    ;;
+--commit) commit_gate ;;
 *)
     sections "$@"
     conclude "$@"

@@ -31,7 +31,7 @@ jobs:
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: ./scripts/test.sh clippy
       # With CI=true, a test that is skipped for lack of privileges would fail this job. The gate runs those.
-      - run: env --unset=CI ./scripts/test.sh tests
+      - run: env --unset=CI ./scripts/test.sh units integration
 
   # The same check as the section `oldest` of the release gate.
   oldest:

@@ -1,4 +1,4 @@
-# The search, the fuzzers and the advisories find faults without a new commit. The release gate has a machine of its own, for its tests in real time.
+# Fresh seeds, the fuzzers and the advisories find faults without a new commit. A failed section opens an issue, and blocks nothing.
 name: weekly
 
 on:
@@ -11,10 +11,6 @@ permissions:
 
 jobs:
   weekly:
-    strategy:
-      fail-fast: false
-      matrix:
-        run: [release, search]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
@@ -24,17 +20,33 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/prepare
-      # For the section `emqx`.
       - run: docker pull emqx/emqx:5.8.9
-        if: matrix.run == 'release'
-      - run: .ci/in-debian.sh ./scripts/test.sh --${{ matrix.run }}
-      - run: .ci/in-debian.sh ./scripts/fuzz.sh 60
-        if: ${{ !cancelled() && matrix.run == 'search' }}
+      - run: .ci/in-debian.sh ./scripts/test.sh --weekly
       - uses: actions/upload-artifact@v6
         if: always()
         with:
-          name: ${{ matrix.run }}
+          name: weekly
           path: |
-            target/release-gate
-            target/search
+            target/weekly
             fuzz/artifacts
+
+  # A job of its own, so that the code of dependencies never runs with the right to write.
+  report:
+    needs: weekly
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      issues: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+      RUN: ${{ github.server_url }}/${{ github.repository }}/actions/runs/${{ github.run_id }}
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: weekly
+      - name: Open an issue if a section has failed
+        run: |
+          table=$(cat target/weekly/*/table.txt)
+          grep --extended-regexp '^[^ ]+ +failed ' <<<"$table" || exit 0
+          gh issue create --title "Findings of the weekly run of $(date +%F)" --body "$RUN has the logs."$'\n\n```\n'"$table"$'\n```'

@@ -1,19 +1,25 @@
-"""Runs or resumes the release gate, or with --search the search, and prints its table. The last line is the verdict. --status runs nothing."""
+"""Runs the release gate or, with --weekly, the weekly run, and prints its table. --status prints the gate's table for this commit."""
 
 import asyncio
 import fcntl
 import os
+import shutil
 import signal
 import subprocess
 import sys
+import time
+from collections.abc import Callable
 from pathlib import Path
 
-from . import findings, plan, runner
-from .record import Record
+from . import plan, report, runner
+
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or "target")
+# In the folder of the logs. Only a run that has reached its end writes it.
+TABLE = "table.txt"
 
 
 class GateError(Exception):
-    """The gate cannot have a result."""
+    """The run cannot have a result."""
 
 
 def clean_commit() -> str:
@@ -27,49 +33,65 @@ def clean_commit() -> str:
     return commit
 
 
-async def run(stages: list[plan.Stage], record: Record, kept: list[str]) -> None:
-    def check_source() -> None:
-        if clean_commit() != record.folder.name:
-            raise GateError(f"the checkout is no longer at {record.folder.name}")
-
-    running = asyncio.create_task(runner.run(stages, record, check_source, kept))
+async def until_stopped(stages: list[plan.Stage], folder: Path, check_source: Callable[[], None]) -> list[report.Result]:
+    running = asyncio.create_task(runner.run(stages, folder, check_source))
     for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         # nohup ignores the last one.
         if stop != signal.SIGHUP or signal.getsignal(stop) != signal.SIG_IGN:
             asyncio.get_running_loop().add_signal_handler(stop, running.cancel)
     try:
-        await running
+        return await running
     except asyncio.CancelledError:
-        raise GateError("it was interrupted; the same command goes on from here") from None
+        raise GateError("it was interrupted") from None
     except ExceptionGroup as group:
         raise group.exceptions[0] from None
 
 
-def main(is_search: bool) -> bool:
-    target = Path(os.environ.get("CARGO_TARGET_DIR") or "target")
-    stages = plan.SEARCH if is_search else plan.GATE
-    folder = target / (f"search/{os.environ['SEED']}" if is_search else "release-gate") / clean_commit()
-    # The gate's failures in real time outlive the commit.
-    record = Record(folder, plan.sections(stages), marks=folder if is_search else folder.parent)
+def run(stages: list[plan.Stage], folder: Path, check_source: Callable[[], None], verdict: Callable[[list[report.Result]], str]) -> None:
+    TARGET.mkdir(parents=True, exist_ok=True)
+    try:
+        # The lock ends with this process.
+        fcntl.flock(os.open(TARGET, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise GateError("the release gate or the weekly run is already running in this checkout") from None
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    print(f"the logs go to {folder}; SEED={os.environ['SEED']} ./scripts/test.sh SECTION repeats a section")
+    began = time.monotonic()
+    results = asyncio.run(until_stopped(stages, folder, check_source))
+    last_line = f"{verdict(results)}: {report.counts(results)}, in {(time.monotonic() - began) / 60:.0f} minutes"
+    (folder / TABLE).write_text("\n".join([*(result.row() for result in results), "", f"logs: {folder}", last_line, ""]))
+
+
+def release_gate() -> bool:
+    def check_source() -> None:
+        if clean_commit() != commit:
+            raise GateError(f"the checkout is no longer at {commit}")
+
+    commit = clean_commit()
+    folder = TARGET / "release-gate" / commit
     if "--status" not in sys.argv:
-        folder.mkdir(parents=True, exist_ok=True)
-        try:
-            # The lock ends with this process.
-            fcntl.flock(os.open(target, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise GateError("the gate or the search is already running in this checkout") from None
-        print(f"the logs go to {folder}; SEED={os.environ['SEED']} ./scripts/test.sh SECTION repeats a section")
-        asyncio.run(run(stages, record, findings.kept_sections(record) if is_search else []))
-    print("", *map(record.row, plan.sections(stages)), "", f"logs: {folder}", sep="\n")
-    if is_search:
-        return findings.judge(record)
-    print(record.verdict())
-    return record.has_passed()
+        run(plan.RELEASE, folder, check_source, lambda results: report.release_verdict(results, commit))
+    if not (folder / TABLE).exists():
+        raise GateError(f"it has not run to its end on {commit}")
+    table = (folder / TABLE).read_text()
+    print("", table, sep="\n", end="")
+    return "\nthe release gate has passed" in table
+
+
+def weekly_run() -> bool:
+    """A failed section is a finding, and blocks nothing."""
+    seed = os.environ["SEED"]
+    folder = TARGET / "weekly" / seed
+    run(plan.WEEKLY, folder, lambda: None, lambda _: f"the weekly run with SEED={seed} has ended")
+    print("", (folder / TABLE).read_text(), sep="\n", end="")
+    return True
 
 
 if __name__ == "__main__":
+    is_weekly = "--weekly" in sys.argv
     try:
-        sys.exit(not main("--search" in sys.argv))
-    except (GateError, OSError, subprocess.CalledProcessError) as error:
-        print(f"{'the search' if '--search' in sys.argv else 'the release gate'} has NOT passed: {error}")
+        sys.exit(not (weekly_run() if is_weekly else release_gate()))
+    except (GateError, OSError) as error:
+        print(f"{'the weekly run has no result' if is_weekly else 'the release gate has NOT passed'}: {error}")
         sys.exit(1)

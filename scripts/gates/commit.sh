@@ -1,45 +1,22 @@
-# shellcheck shell=bash disable=SC2154 # scripts/test.sh and its other files set the variables.
-# What the commit gate adds to the quick gate. These sections are steady: the machine's load does not change their results.
-# Sourced by scripts/test.sh.
+# shellcheck shell=bash disable=SC2034,SC2154 # scripts/test.sh and its other files share the variables.
+# What the commit gate adds to the quick gate. It needs only the source, and measures no time. Sourced by scripts/test.sh.
 
-STEADY_PACKAGES=(
-    ip=iproute2 dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime" nft=nftables
-    sysctl=procps curl=curl jq=jq strace=strace valgrind=valgrind promtool=prometheus docker-compose=docker-compose objdump=binutils
-    busybox=busybox mmdebstrap=mmdebstrap "${BROWSER_PACKAGES[@]}"
-)
-
-# The binary that ships takes longest, and its tests mostly wait. So all other work runs beside both, in the time that they leave.
-steady_sections() {
-    start_job shipped build_shipped
-    sections tools scripts workflows deny clippy
-    if docker info >/dev/null 2>&1; then start_job image ./scripts/package/test-deb.sh --image; fi
-    # These three need the lock of the debug build.
-    debug_loadgen
-    last_release
-    sections neighbours
+# The simulations get the time in which the others wait.
+commit_gate() {
+    require_compilers
     start_job simulation with_low_priority sections simulation
-    start_job sources with_low_priority sections docs long crates fuzz
-    wait_job shipped
-    if [ -n "${job_pids[image]-}" ]; then wait_job image; fi
-    collect_jobs
-    sections deploy release syscalls instructions untimed
-    collect_jobs
-    sections guide page imports chains deb
-    local job
-    for job in "${!job_pids[@]}"; do wait_job "$job"; done
+    start_job lints sections scripts workflows deny
+    quick_jobs
+    # It needs the lock of the debug build.
+    start_job rust sections clippy docs
+    wait_jobs lints rust simulation
+    conclude_gate "the commit gate"
 }
 
 with_low_priority() {
     chrt --idle --pid 0 "$BASHPID"
     "$@"
 }
-
-run_tools() {
-    need "${QUICK_PACKAGES[@]}" "${STEADY_PACKAGES[@]}"
-    need_python
-}
-
-# The sections that need only the source.
 
 run_scripts() {
     need shellcheck=shellcheck
@@ -75,115 +52,4 @@ run_clippy() { cargo clippy "${BUILD[@]}" --workspace --all-targets --features s
 
 run_docs() { RUSTDOC=$PWD/scripts/lib/doc-warnings.sh cargo test "${BUILD[@]}" --workspace --doc; }
 
-run_long() { cargo test "${BUILD[@]}" --workspace --quiet --test closed -- --ignored; }
-
-# In the workspace, a crate can rely on a feature that only another one turns on.
-run_crates() {
-    local folder
-    for folder in crates/*; do
-        printf '%s\n' "$folder"
-        cargo check --locked --quiet --package "tidegate-${folder#crates/}"
-    done
-    # Without a TLS library, the codecs have other code.
-    cargo clippy --locked --package tidegate-wire -- -D warnings
-}
-
-run_fuzz() { ./scripts/fuzz.sh --check; }
-
 run_simulation() { ./scripts/sim.sh --fixed; }
-
-# Two demos at once, on a machine whose usual ports are in use. They share the libraries of the tests.
-run_neighbours() {
-    cargo build "${BUILD[@]}" --workspace --bin demo --example loadgen
-    # shellcheck disable=SC2016 # The inner shell expands them.
-    ./scripts/lib/with-usual-ports-taken.sh sh -c '"$0" --once & "$0" --once; second=$?; wait $! && exit "$second"' "$debug/demo"
-}
-
-# The sections that test the binary that ships.
-
-# Sets TIDEGATE and LOADGEN, unless they are set.
-binaries() {
-    run_tools
-    debug_loadgen
-    TIDEGATE=${TIDEGATE:-$(build_shipped)}
-    export TIDEGATE
-}
-
-debug_loadgen() {
-    [ -z "${LOADGEN-}" ] || return 0
-    cargo build "${BUILD[@]}" --workspace --bin tidegate --example loadgen
-    # For the test that preloads a library, which a static binary ignores.
-    export LOADGEN=$debug/examples/loadgen TIDEGATE_DYNAMIC=$debug/tidegate
-}
-
-# Sets `released` to the binary of the last release, or to nothing if it cannot be built.
-last_release() {
-    released=${RELEASED:-$(./scripts/package/build-released.sh)}
-    [ -n "$released" ] || skip_unavoidably "tests with the last release" "git is missing, or this clone lacks that commit"
-}
-
-run_deploy() {
-    binaries
-    ./scripts/deploy/check-deploy.sh --binary "$TIDEGATE"
-}
-
-run_release() {
-    binaries
-    ./scripts/package/test-release.sh --binary "$TIDEGATE" --out "$scratch/release"
-}
-
-# Allocations and heap bytes are counted by tests/cost.rs.
-run_syscalls() {
-    binaries
-    ./scripts/testbed.sh bench --only 'syscalls-*' --contenders tidegate --rounds 1 --check --out "$debug/../cost"
-}
-
-run_instructions() {
-    binaries
-    ./scripts/testbed.sh instructions --check "$TIDEGATE"
-}
-
-# acceptance OPTION OF PYTEST...: runs acceptance tests, those of a mixed tier with the last release.
-acceptance() {
-    binaries
-    last_release
-    local selection=()
-    [ -n "$released" ] || selection=(-k "not mixed_tier")
-    RELEASED=$released ./scripts/testbed.sh acceptance "${selection[@]}" "$@"
-}
-
-run_untimed() { acceptance --quick -m "not timed"; }
-
-has_namespaces() { { unshare --net true || unshare --user --map-root-user --net true; } 2>/dev/null; }
-
-run_guide() {
-    binaries
-    if has_namespaces; then
-        ./scripts/testbed.sh guide
-    else
-        skip "the commands of the guide" "they need a network namespace"
-    fi
-}
-
-run_page() {
-    binaries
-    ./scripts/testbed.sh page
-}
-
-run_imports() {
-    binaries
-    ./scripts/testbed.sh imports "${@:-1-6}"
-}
-
-run_chains() {
-    binaries
-    last_release
-    RELEASED=$released ./scripts/testbed.sh chains "$@"
-}
-
-run_deb() {
-    binaries
-    local package=(--binary "$TIDEGATE")
-    if [ -d "$scratch/release" ]; then package=(--package "$scratch"/release/tidegate_*.deb); fi
-    ./scripts/package/test-deb.sh "${package[@]}"
-}

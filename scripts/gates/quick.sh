@@ -5,24 +5,32 @@ QUICK_PACKAGES=(python3=python3 mosquitto=mosquitto mosquitto_pub=mosquitto-clie
 
 # The same for every command, so that they share one build. Only the binary that ships has jemalloc.
 BUILD=(--locked --no-default-features)
-TESTS=("${BUILD[@]}" --workspace --lib --tests)
 # shellcheck disable=SC2034 # The other gates use it.
 debug=$(absolute "${CARGO_TARGET_DIR:-target}/debug")
 
-# What downloads runs beside what compiles. A failed test hides no other one.
 quick_gate() {
-    local job failed=""
     require_compilers
+    quick_jobs
+    conclude_gate "the quick gate"
+}
+
+# What downloads runs beside what compiles.
+quick_jobs() {
     start_job python sections python
     sections build
     is_built=yes
-    start_job tests sections tests
+    start_job integration sections integration
+    start_job units sections units
     start_job tier sections tier
-    for job in python tier tests; do wait_job "$job" || failed+=" $job"; done
-    list_skips || failed+=" skips"
-    if [ -n "$failed" ]; then printf 'the quick gate has FAILED in:%s\n' "$failed"; else printf 'the quick gate has passed in %d s\n' "$SECONDS"; fi
-    awk -v skipped="$(wc -l <"$scratch/listed")" -v status="${#failed}" -f scripts/gates/count.awk "$scratch"/{python,tier,tests}.log
-    [ -z "$failed" ]
+    wait_jobs python tier units integration
+}
+
+# conclude_gate NAME: prints the verdict, and last the count of the tests.
+conclude_gate() {
+    list_skips || failed_jobs+=" skips"
+    if [ -n "$failed_jobs" ]; then printf '%s has FAILED in:%s\n' "$1" "$failed_jobs"; else printf '%s has passed in %d s\n' "$1" "$SECONDS"; fi
+    awk -v skipped="$(wc -l <"$scratch/listed")" -v status="${#failed_jobs}" -f scripts/gates/count.awk "$scratch"/{python,tier,units,integration}.log
+    [ -z "$failed_jobs" ]
 }
 
 # The unit tests of the testbed and of the gates.
@@ -33,17 +41,22 @@ run_python() {
     python3 -m pytest --quiet scripts/testbed/tests
 }
 
-run_build() { cargo test "${TESTS[@]}" --no-run; }
+run_build() { cargo test "${BUILD[@]}" --workspace --lib --tests --no-run; }
 
-run_tests() {
+# The integration tests mostly wait, and the others mostly compute. So they run side by side.
+run_integration() { rust_tests --test it; }
+
+run_units() { rust_tests --lib --bins --test '[!i]*'; }
+
+rust_tests() {
     # A test on a paused clock can hang without a deadline. After a minute, the output names it.
     local limit=(timeout --foreground 1800)
     # BusyBox's timeout lacks the option, and stays in the foreground anyway.
     "${limit[@]}" true 2>/dev/null || limit=(timeout 1800)
-    "${limit[@]}" cargo test "${TESTS[@]}" --quiet --no-fail-fast
+    "${limit[@]}" cargo test "${BUILD[@]}" --workspace --quiet --no-fail-fast "$@"
 }
 
-# The part of `tests` that builds in a minute.
+# The part of `units` that builds in a minute.
 run_codecs() {
     cargo test --locked --package tidegate-wire --package tidegate-tier --package tidegate-import \
         --features tidegate-wire/tls,tidegate-wire/dns --lib --test closed

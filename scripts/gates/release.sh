@@ -1,61 +1,23 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # scripts/test.sh and its other files share the variables.
-# The sections of the release gate. plan.py has their order. Sourced by scripts/test.sh.
+# The sections of the release gate. Each answers yes or no. plan.py has their order. Sourced by scripts/test.sh.
 #
 # Each section is one row of the gate's table. It has one test, or uses `each`, so that a failure hides no other one.
 
-# The first of the gate's seeds. The search draws another.
+# The first of the gate's seeds. The weekly run draws another.
 RECORDED_SEED=1798958076000
 
-# seeds COUNT: prints a range of seeds. A finding of the search is recorded by adding its seed to the section.
-seeds() { printf '%s-%s\n' "$SEED" "$((SEED + $1 - 1))"; }
-
-# each COMMAND ARGUMENT...: runs the command once for each argument, and fails at the end if one run has failed.
-each() {
-    local argument failed=()
-    for argument in "${@:2}"; do
-        # In a condition, the command's own failures would not end it.
-        set +e
-        (set -e && "$1" "$argument")
-        # shellcheck disable=SC2181 # See above.
-        [ $? -eq 0 ] || failed+=("$argument")
-        set -e
-    done
-    [ "${#failed[@]}" -eq 0 ] || { printf 'FAILED: %s\n' "${failed[@]}" && return 1; }
-}
-
-# in_real_time COMMAND...: runs the command. If that fails, a control prints whether the machine is fit for such a test.
-in_real_time() {
-    "$@" || { ./scripts/testbed.sh busy; return 1; }
-}
-
-# testbed COMMAND [ARGUMENT]...: runs it in real time with the binary that ships.
-testbed() {
-    optimised_loadgen
-    binaries
-    in_real_time ./scripts/testbed.sh "$@"
-}
-
-# isolated COMMAND [ARGUMENT]...: the same for one that needs a network of its own, if only because its neighbours have the same ports.
-isolated() {
-    requires "the right to a network namespace" has_namespaces || return 0
-    testbed "$@"
-}
-
-optimised_loadgen() {
-    [ -z "${LOADGEN-}" ] || return 0
-    debug_loadgen
-    cargo build "${BUILD[@]}" --features simulation --profile sim --example loadgen
-    export LOADGEN=${debug%/*}/sim/examples/loadgen
-}
-
-# requires WHAT COMMAND...: succeeds if the command does. Otherwise the section is skipped.
-requires() {
-    "${@:2}" >/dev/null 2>&1 || { skip "$section_name" "it needs $1" && return 1; }
-}
-
-# The sections that only compute.
+# The sections that build.
 
 run_shipped() { build_shipped; }
+
+run_debug() { sections tools build; }
+
+run_loadgen() { optimised_loadgen; }
+
+run_releases() { last_release; }
+
+# The hosts of `packages` and `acme`.
+run_systemd-image() { ./scripts/package/test-deb.sh --image; }
 
 run_build-arm64() {
     can_build_for_arm64 || return 0
@@ -78,44 +40,6 @@ arm64_binary() (
     TIDEGATE_ARCHITECTURE=aarch64 choose_architecture && build_shipped "$rust_target"
 )
 
-run_debug() { sections tools build; }
-
-run_helpers() {
-    optimised_loadgen
-    ./scripts/sim.sh --build
-}
-
-run_releases() {
-    last_release
-}
-
-# It fetches what the lanes in real time would unpack beside each other's tests. A command does that before it prints its help.
-run_programs() {
-    binaries
-    local command
-    # The sections themselves report what is missing.
-    for command in names libraries acme; do ./scripts/testbed.sh "$command" --help >/dev/null || true; done
-    need_conda_environment rabbitmq rabbitmq-server || true
-}
-
-# The hosts of `acme`.
-run_systemd-image() { ./scripts/package/test-deb.sh --image; }
-
-run_dockerfile() {
-    engine_for "the build of the Dockerfile" && requires Debian command -v dpkg || return 0
-    ./scripts/testbed.sh dockerfile
-}
-
-# `conduct` plays more seeds of the skipped test. findings.py has this count, too.
-run_seeds() { TIDEGATE_SIM_FROM=$SEED TIDEGATE_SIM_SKIP=no_conduct ./scripts/sim.sh 100; }
-
-run_conduct() { TIDEGATE_SIM_FROM=$SEED ./scripts/sim.sh 1000 no_conduct; }
-
-run_properties() {
-    # A stored case of the search would be played by the gate, too.
-    PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 PROPTEST_RNG_SEED=$SEED cargo test "${BUILD[@]}" --workspace --lib --test closed --quiet --no-fail-fast
-}
-
 # With the compiler that Cargo.toml names as the oldest. It has a folder of its own, and the user's toolchain stays as it is.
 run_oldest() {
     local version programs
@@ -128,77 +52,89 @@ run_oldest() {
         --workspace --all-targets --features simulation
 }
 
-run_advisories() {
-    requires "cargo-deny or micromamba" need_conda cargo-deny=cargo-deny || return 0
-    if ! cargo deny --locked fetch db 2>&1 | tee "$scratch/fetch"; then
-        grep --quiet --ignore-case --extended-regexp 'resolve host|error sending request|failed to connect' "$scratch/fetch"
-        skip advisories "it needs the advisory database, from the internet"
-        return
-    fi
-    cargo deny --locked check advisories
+# In the workspace, a crate can rely on a feature that only another one turns on.
+run_crates() {
+    local folder
+    for folder in crates/*; do
+        printf '%s\n' "$folder"
+        cargo check --locked --quiet --package "tidegate-${folder#crates/}"
+    done
+    # Without a TLS library, the codecs have other code.
+    cargo clippy --locked --package tidegate-wire -- -D warnings
 }
 
-large() {
-    requires "an x86-64 host" test "$(uname -m)" = x86_64 || return 0
-    optimised_loadgen
+run_fuzz() { ./scripts/fuzz.sh --check; }
+
+run_long() { cargo test "${BUILD[@]}" --workspace --quiet --test closed -- --ignored; }
+
+# The sections that test the binary that ships, and measure no time.
+
+run_deploy() {
     binaries
-    ./scripts/testbed.sh large "$@"
+    ./scripts/deploy/check-deploy.sh --binary "$TIDEGATE"
 }
 
-# in_both_modes COMMAND...: runs it as it is, and then with --holds.
-in_both_modes() {
-    local command=("$@")
-    each in_mode defaults holds
+# The files of a release, and then its Debian package under systemd.
+run_packages() {
+    binaries
+    ./scripts/package/test-release.sh --binary "$TIDEGATE" --out "$scratch/release"
+    ./scripts/package/test-deb.sh --package "$scratch"/release/tidegate_*.deb
 }
 
-in_mode() { if [ "$1" = holds ]; then "${command[@]}" --holds; else "${command[@]}"; fi; }
+# Allocations and heap bytes are counted by tests/cost.rs.
+run_syscalls() {
+    binaries
+    ./scripts/testbed.sh bench --only 'syscalls-*' --contenders tidegate --rounds 1 --check --out "$debug/../cost"
+}
 
-run_large() { in_both_modes large day; }
+run_instructions() {
+    binaries
+    ./scripts/testbed.sh instructions --check "$TIDEGATE"
+}
 
-run_firmware() { large firmware; }
+# acceptance OPTION OF PYTEST...: runs acceptance tests, those of a mixed tier with the last release.
+acceptance() {
+    binaries
+    last_release
+    local selection=()
+    [ -n "$released" ] || selection=(-k "not mixed_tier")
+    RELEASED=$released ./scripts/testbed.sh acceptance "${selection[@]}" "$@"
+}
 
-run_more-imports() { run_imports "$(seeds 10)"; }
+run_untimed() { acceptance --quick -m "not timed"; }
 
-run_more-chains() { run_chains "$(seeds 300)" 1798886566285; }
+run_guide() {
+    binaries
+    if has_namespaces; then
+        ./scripts/testbed.sh guide
+    else
+        skip "the commands of the guide" "they need a network namespace"
+    fi
+}
+
+run_page() {
+    binaries
+    ./scripts/testbed.sh page
+}
+
+run_imports() {
+    binaries
+    ./scripts/testbed.sh imports "${@:-1-6}"
+}
+
+run_chains() {
+    binaries
+    last_release
+    RELEASED=$released ./scripts/testbed.sh chains "$@"
+}
 
 # The sections in real time.
 
-kubernetes() {
-    [ -e /sys/fs/cgroup/cpuset/cpuset.cpus ] || { skip_unavoidably "$section_name" "it needs cgroup v1" && return; }
-    requires root test "$EUID" = 0 && requires micromamba command -v micromamba && engine_for "$section_name" || return 0
-    testbed kubernetes "$@"
-}
-
-run_kubernetes() { kubernetes -k "not on_ipv6"; }
-
-run_kubernetes-ipv6() { kubernetes --ipv6; }
-
-names() {
-    requires root unshare --mount true || return 0
-    isolated names "$@"
-}
-
-run_names() { names --without flood --jobs 2; }
-
-run_acme() {
-    requires root test "$EUID" = 0 && engine_for "the recipe for ACME" || return 0
-    isolated acme
-}
-
-run_soak() { in_both_modes isolated soak 300 --seed "$SEED"; }
-
-run_everyday() { isolated problems everyday 300; }
-
-run_incidents() { isolated problems incidents; }
-
-run_libraries() {
-    requires Node.js command -v node || return 0
-    isolated libraries
-}
-
-run_split() {
-    requires micromamba command -v micromamba || return 0
-    isolated split
+# Two demos at once, on a machine whose usual ports are in use. They share the libraries of the tests.
+run_neighbours() {
+    cargo build "${BUILD[@]}" --workspace --bin demo --example loadgen
+    # shellcheck disable=SC2016 # The inner shell expands them.
+    ./scripts/lib/with-usual-ports-taken.sh sh -c '"$0" --once & "$0" --once; second=$?; wait $! && exit "$second"' "$debug/demo"
 }
 
 run_timed() {
@@ -214,8 +150,6 @@ run_arm64() {
     in_real_time ./scripts/package/test-release.sh --arm64 --binary "$binary"
 }
 
-run_demo() { in_real_time cargo demo --once; }
-
 # The tests that `untimed` leaves out. Their full sizes are a measurement: scripts/testbed.sh acceptance.
 run_acceptance() { each acceptance_with "timed and not alone" alone full; }
 
@@ -230,29 +164,7 @@ acceptance_with() {
 
 run_compare() { testbed compare 3 19 26 hang suspend "$(seeds 7)"; }
 
-run_closes() { testbed compare closes 1 "$(seeds 2)"; }
-
-run_separate() { isolated compare separate "$(seeds 20)"; }
-
 run_outages() { isolated outages; }
-
-run_distance() {
-    requires /dev/net/tun test -w /dev/net/tun || return 0
-    isolated distance
-}
-
-run_ports() {
-    requires "Linux 6.8" sort --check --version-sort <<<6.8$'\n'"$(uname -r)" || return 0
-    isolated ports
-}
-
-run_fairness() { testbed fairness --quick --out "$debug/../fairness"; }
-
-run_storm() { testbed storm; }
-
-run_scale() { isolated scale; }
-
-run_flood() { names flood; }
 
 run_containers() {
     engine_for "the cluster of containers" || return 0
@@ -264,28 +176,10 @@ run_compose() {
     testbed compose
 }
 
-run_emqx() {
+emqx() {
     local image=${EMQX_IMAGE:-emqx/emqx:5.8.9}
     engine_for "real EMQX" && requires "an image: docker pull $image" docker image inspect "$image" || return 0
-    testbed emqx
+    testbed emqx "$@"
 }
 
-run_memory() {
-    engine_for "a container with a memory limit" || return 0
-    testbed memory
-}
-
-devices() {
-    last_release
-    RELEASED=$released testbed devices "$@"
-}
-
-# Each range gives each of the nine TLS libraries 17 combinations.
-run_devices() { devices 1-153 "$(seeds 153)"; }
-
-run_resumption() { devices resumption; }
-
-run_lookups() { isolated lookups "$(seeds 200)"; }
-
-# The loads for the profile-guided build have to work before a release needs them. This binary writes no profile.
-run_training() { LLVM_PROFILE_FILE=$scratch/%p.profraw testbed train; }
+run_emqx() { emqx -k "not test_starts"; }

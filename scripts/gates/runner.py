@@ -1,4 +1,4 @@
-"""Runs the sections of a plan that are due, each in a process group and with a log of its own."""
+"""Runs the sections of a plan, each in a process group and with a log of its own."""
 
 import asyncio
 import contextlib
@@ -6,11 +6,11 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from pathlib import Path
 
-from .plan import REAL_TIME, Stage, sections
-from .record import Record, Result, State
+from .plan import Stage, sections
+from .report import Result, State
 
 # For a section to remove its containers after an interruption.
 CLEAN_UP_S = 90
@@ -18,24 +18,23 @@ CLEAN_UP_S = 90
 TIMEOUT_S = 3 * 3600
 
 
-async def run(plan: list[Stage], record: Record, check_source: Callable[[], None], kept: Container[str] = ()) -> None:
-    """`check_source` raises if the source is no longer that of the record. The `kept` sections do not run, even if they are due."""
+async def run(plan: list[Stage], folder: Path, check_source: Callable[[], None]) -> list[Result]:
+    """Goes on after a failure. `check_source` raises if the source has changed meanwhile."""
+    results: dict[str, Result] = {}
 
     async def run_lane(lane: list[str]) -> None:
-        for section in filter(record.is_due, lane):
-            if section in kept:
-                continue
+        for section in lane:
             print(f"{section:<16} begins")
-            result = await _execute(section, record.next_log(section))
+            results[section] = await _execute(section, folder / f"{section}.log")
             check_source()
-            record.add(section, result)
-            print(record.row(section))
+            print(results[section].row())
 
     for stage in plan:
         # Unlike `gather`, a group waits until all lanes have cleaned up.
         async with asyncio.TaskGroup() as group:
             for lane in stage:
                 group.create_task(run_lane(lane))
+    return [results[section] for section in sections(plan)]
 
 
 async def _execute(section: str, log: Path) -> Result:
@@ -53,12 +52,10 @@ async def _execute(section: str, log: Path) -> Result:
     seconds, lines = round(time.monotonic() - began), log.read_text(errors="replace").splitlines()
     if code != 0:
         # `in_real_time` prints it after a failure.
-        control = "".join(line for line in lines if line.startswith("control:"))
-        note = f"{'timed out; ' * (code is None)}{'on a busy machine; ' * ('too busy' in control)}see {log.name}"
-        is_in_real_time = section in sections(REAL_TIME) and (bool(control) or code is None)
-        return Result(State.FAILED, seconds, note, is_in_real_time, log.name)
+        is_busy = any(line.startswith("control:") and "too busy" in line for line in lines)
+        return Result(section, State.FAILED, seconds, f"{'timed out; ' * (code is None)}{'on a busy machine; ' * is_busy}see {log.name}")
     skips = dict.fromkeys(line.removeprefix("skipped: ") for line in lines if line.startswith("skipped: "))
-    return Result(State.SKIPPED if skips else State.PASSED, seconds, "; ".join(skips))
+    return Result(section, State.SKIPPED if skips else State.PASSED, seconds, "; ".join(skips))
 
 
 async def _end_group(child: asyncio.subprocess.Process) -> None:

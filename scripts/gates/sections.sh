@@ -39,12 +39,11 @@ wait_job() {
     return "$status"
 }
 
-# collect_jobs: reports the jobs that have ended, so that a failure shows early.
-collect_jobs() {
+# wait_jobs NAME...: waits for each, so that a failure hides no other one.
+failed_jobs=""
+wait_jobs() {
     local job
-    for job in "${!job_pids[@]}"; do
-        if ! kill -0 "${job_pids[$job]}" 2>/dev/null; then wait_job "$job"; fi
-    done
+    for job in "$@"; do wait_job "$job" || failed_jobs+=" $job"; done
 }
 
 finish() {

@@ -226,7 +226,7 @@ fn files_within_yaml_keep_their_line_numbers() {
 
 /// With a quadratic algorithm, this takes many minutes.
 #[test]
-#[ignore = "long: the commit gate runs it"]
+#[ignore = "long: the release gate runs it"]
 fn a_hundred_thousand_address_rules_are_converted() {
     let (mut nginx, mut haproxy) = (String::new(), String::new());
     for number in 0..100_000_u32 {
