@@ -53,12 +53,10 @@ jobs:
 
   gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
-          # The tests build the last release.
-          fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/prepare
       - run: .ci/in-debian.sh .ci/run

@@ -1,4 +1,5 @@
 # Fresh seeds, the fuzzers and the advisories find faults without a new commit. A failed section opens an issue, and blocks nothing.
+# The release gate has a machine of its own, for its tests in real time. So main is known to be fit for a release.
 name: weekly
 
 on:
@@ -11,6 +12,10 @@ permissions:
 
 jobs:
   weekly:
+    strategy:
+      fail-fast: false
+      matrix:
+        run: [release, weekly]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
@@ -21,18 +26,20 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/prepare
       - run: docker pull emqx/emqx:5.8.9
-      - run: .ci/in-debian.sh ./scripts/test.sh --weekly
+      - run: .ci/in-debian.sh ./scripts/test.sh --${{ matrix.run }}
       - uses: actions/upload-artifact@v6
         if: always()
         with:
-          name: weekly
+          name: ${{ matrix.run }}
           path: |
+            target/release-gate
             target/weekly
             fuzz/artifacts
 
   # A job of its own, so that the code of dependencies never runs with the right to write.
   report:
     needs: weekly
+    if: ${{ !cancelled() }}
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
@@ -43,10 +50,11 @@ jobs:
       RUN: ${{ github.server_url }}/${{ github.repository }}/actions/runs/${{ github.run_id }}
     steps:
       - uses: actions/download-artifact@v7
+        continue-on-error: true
         with:
           name: weekly
       - name: Open an issue if a section has failed
         run: |
-          table=$(cat target/weekly/*/table.txt)
+          table=$(cat target/weekly/*/table.txt) || table="run failed before its end"
           grep --extended-regexp '^[^ ]+ +failed ' <<<"$table" || exit 0
           gh issue create --title "Findings of the weekly run of $(date +%F)" --body "$RUN has the logs."$'\n\n```\n'"$table"$'\n```'

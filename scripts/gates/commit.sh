@@ -10,7 +10,7 @@ commit_gate() {
     # It needs the lock of the debug build.
     start_job rust sections clippy docs
     wait_jobs lints rust simulation
-    conclude_gate "the commit gate"
+    conclude_gate "the commit gate" "$scratch/lints.log"
 }
 
 with_low_priority() {

@@ -13,10 +13,10 @@ def sections(stages: list[Stage]) -> list[str]:
 
 RELEASE = [
     _stage("shipped", "debug releases loadgen crates long", "systemd-image build-arm64 oldest fuzz"),
-    # The machine's load does not change these results. Those of the second lane take the usual ports.
-    _stage("untimed imports chains instructions syscalls", "deploy packages guide page"),
+    # The machine's load does not change these results.
+    _stage("untimed imports chains instructions syscalls", "deploy guide page"),
     # In real time.
-    _stage("neighbours timed acceptance compare outages arm64 compose containers emqx"),
+    _stage("packages neighbours timed acceptance compare outages arm64 compose containers emqx"),
 ]
 
 WEEKLY = [

@@ -25,11 +25,11 @@ quick_jobs() {
     wait_jobs python tier units integration
 }
 
-# conclude_gate NAME: prints the verdict, and last the count of the tests.
+# conclude_gate NAME [LOG]...: prints the verdict, and last the count of the tests.
 conclude_gate() {
     list_skips || failed_jobs+=" skips"
     if [ -n "$failed_jobs" ]; then printf '%s has FAILED in:%s\n' "$1" "$failed_jobs"; else printf '%s has passed in %d s\n' "$1" "$SECONDS"; fi
-    awk -v skipped="$(wc -l <"$scratch/listed")" -v status="${#failed_jobs}" -f scripts/gates/count.awk "$scratch"/{python,tier,units,integration}.log
+    awk -v skipped="$(wc -l <"$scratch/listed")" -v status="${#failed_jobs}" -f scripts/gates/count.awk "$scratch"/{python,tier,units,integration}.log "${@:2}"
     [ -z "$failed_jobs" ]
 }
 
@@ -46,7 +46,8 @@ run_build() { cargo test "${BUILD[@]}" --workspace --lib --tests --no-run; }
 # The integration tests mostly wait, and the others mostly compute. So they run side by side.
 run_integration() { rust_tests --test it; }
 
-run_units() { rust_tests --lib --bins --test '[!i]*'; }
+# All but `it`, and `sim`, which scripts/sim.sh runs.
+run_units() { rust_tests --lib --bin tidegate --test '[!is]*'; }
 
 rust_tests() {
     # A test on a paused clock can hang without a deadline. After a minute, the output names it.

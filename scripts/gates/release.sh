@@ -74,13 +74,6 @@ run_deploy() {
     ./scripts/deploy/check-deploy.sh --binary "$TIDEGATE"
 }
 
-# The files of a release, and then its Debian package under systemd.
-run_packages() {
-    binaries
-    ./scripts/package/test-release.sh --binary "$TIDEGATE" --out "$scratch/release"
-    ./scripts/package/test-deb.sh --package "$scratch"/release/tidegate_*.deb
-}
-
 # Allocations and heap bytes are counted by tests/cost.rs.
 run_syscalls() {
     binaries
@@ -122,13 +115,26 @@ run_imports() {
     ./scripts/testbed.sh imports "${@:-1-6}"
 }
 
-run_chains() {
+chains() {
     binaries
     last_release
     RELEASED=$released ./scripts/testbed.sh chains "$@"
 }
 
+run_chains() {
+    chains
+    # A fresh seed that has found a fault.
+    chains 1798886566285
+}
+
 # The sections in real time.
+
+# The files of a release, and then its Debian package under systemd.
+run_packages() {
+    binaries
+    ./scripts/package/test-release.sh --binary "$TIDEGATE" --out "$scratch/release"
+    ./scripts/package/test-deb.sh --package "$scratch"/release/tidegate_*.deb
+}
 
 # Two demos at once, on a machine whose usual ports are in use. They share the libraries of the tests.
 run_neighbours() {

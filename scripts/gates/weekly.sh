@@ -61,7 +61,7 @@ run_firmware() { large firmware; }
 
 run_more-imports() { run_imports "$(seeds 10)"; }
 
-run_more-chains() { run_chains "$(seeds 300)" 1798886566285; }
+run_more-chains() { chains "$(seeds 300)"; }
 
 # The sections in real time.
 

@@ -61,7 +61,7 @@ def has_own_namespace() -> bool:
 
 
 def print_replay(arguments: str) -> None:
-    """Prints the command that plays a failing seed alone. The search reads this line, and runs the command with the last release."""
+    """Prints the command that plays a failing seed alone."""
     print(f"to replay: scripts/testbed.sh {arguments}", flush=True)
 
 

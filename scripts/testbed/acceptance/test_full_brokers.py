@@ -1,13 +1,44 @@
-"""Most brokers are full, and the clients still get in. `testbed.sh compare` plays the other faults of brokers."""
+"""Brokers are full, and the clients still get in. `testbed.sh compare` plays the other faults of brokers."""
 
 import pytest
 
 from ..crowd import Crowd
 from ..fake_broker import FakeBroker
+from ..mqtt import Version
 from ..stream import Target
-from .bed import HAPROXY_DEFAULTS, LB, PROXY, A, B, C, D, eventually, until_up
+from .bed import HAPROXY_DEFAULTS, LB, PROXY, A, B, C, D, endpoint, eventually, throughout, until_endpoint, until_up
 
+CONFIG = """
+[[listeners]]
+bind = "$host:1883"
+[pools.brokers]
+endpoints = ["127.0.0.21:1883", "127.0.0.22:1883", "127.0.0.23:1883"]
+health = { probe = "tcp", interval = "1s", timeout = "500ms" }
+outlier = { ejection = "2s", ejection_max = "4s" }
+"""
 QUOTA_EXCEEDED = 0x97
+
+
+@pytest.mark.timed
+async def test_a_broker_that_refuses_is_ejected_until_it_accepts_again(bed):
+    await bed.mosquittos(A, B)
+    fake = await bed.fake(FakeBroker(C))
+    lb = await bed.tidegate(CONFIG)
+    await until_up(lb, 3)
+
+    fake.refusal = QUOTA_EXCEEDED
+    crowd = Crowd(Target(LB), version=Version.V5)
+    crowd.arrive(per_second=200, stay_s=1)
+    ejected = await until_endpoint(lb, C, lambda view: view["state"] in ("ejected", "full", "half_open"))
+    print(ejected["why"])
+    # Longer than an ejection, so that there is a trial.
+    await throughout(3, lambda: endpoint(lb, C), lambda view: view["state"] != "up")
+
+    fake.refusal = 0
+    await eventually(lambda: fake.accepted >= 100)
+    await crowd.leave()
+    print(f"{crowd}, {await lb.metric('connect_retries_total')} retries")
+    assert not crowd.failures
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ a time. Kernel work is not included: `scripts/testbed.sh bench --only 'syscalls-
 
 OLD NEW   compares binaries
 --check   fails if a figure is above that in instructions.json by more than its tolerance. With a different compiler, C library or
-          processor type, it prints the differences and reports a skip, which is a failure in CI.
+          processor type, it prints the differences and reports a skip, so the release gate passes only in part.
 --write   updates instructions.json; commit it together with the change that caused the new figures
 The last two take one binary, by default the one that ships, for which the figures hold. --check also takes it from TIDEGATE.
 In a build of several units, what is inlined changes with unrelated code.

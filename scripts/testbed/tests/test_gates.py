@@ -163,6 +163,12 @@ def test_every_section_is_in_its_gate():
         assert set(found(defined, file)) - {"codecs"} == set(called)
 
 
+def test_the_pattern_of_the_unit_tests_leaves_out_no_other_test_program():
+    folders = [ROOT / "tests", *ROOT.glob("crates/*/tests")]
+    programs = [path.stem for folder in folders for path in folder.glob("[is]*") if path.suffix == ".rs" or (path / "main.rs").exists()]
+    assert found(r"--test '(.*)'", "scripts/gates/quick.sh") == ["[!is]*"] and sorted(programs) == ["it", "sim"]
+
+
 def test_the_weekly_run_has_every_section_that_takes_seeds():
     functions = re.split(r"^run_", (ROOT / "scripts/gates/release.sh").read_text(), flags=re.MULTILINE)[1:]
     seeded = {text.partition("(")[0] for text in functions if "$SEED" in text or "$(seeds " in text}
