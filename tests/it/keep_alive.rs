@@ -8,9 +8,11 @@ use crate::manual_broker::{CONNACK, ManualBroker, fill, join, join_as};
 use crate::rig::Rig;
 use crate::support::machine;
 use crate::support::packet::{Connect, Version, publish};
-use crate::support::wait::within;
+use crate::support::wait::{self, within};
 use crate::websocket::{REQUEST, frame};
+use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 use socket2::{SockFilter, SockRef};
+use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
@@ -300,4 +302,36 @@ async fn a_slow_connection_is_closed_only_when_its_client_neither_reads_nor_keep
     rig.wait_closed("mqtt", "slow_consumer", 1.0).await;
     assert_connected(&mut stalled, PINGREQ, &mut publisher).await;
     assert_connected(&mut without_keep_alive, PINGREQ, &mut socket).await;
+}
+
+/// `SO_KEEPALIVE` and `TCP_USER_TIMEOUT` at the other end of this connection, which a rig has in this
+/// process. Fails if a sandbox forbids copying a descriptor by its number.
+fn options_of_peer(socket: &TcpStream) -> rustix::io::Result<(bool, Option<Duration>)> {
+    let process = pidfd_open(getpid(), PidfdFlags::empty())?;
+    let copy = |number| pidfd_getfd(&process, number, PidfdGetfdFlags::empty());
+    copy(process.as_raw_fd())?;
+    let numbers = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+    let numbers = numbers.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let mut all = numbers.filter_map(|number| copy(number).ok().map(std::net::TcpStream::from));
+    let ends = (socket.peer_addr().ok(), socket.local_addr().ok());
+    let peer = all.find(|other| (other.local_addr().ok(), other.peer_addr().ok()) == ends).unwrap();
+    let peer = SockRef::from(&peer);
+    Ok((peer.keepalive().unwrap(), peer.tcp_user_timeout().unwrap()))
+}
+
+/// With the client's timeout, a publisher would stay at a dead host for hours.
+#[tokio::test]
+async fn only_the_clients_socket_gets_the_time_for_a_sleep() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], "", "");
+    let (client, socket) = join(&rig, &broker, Version::V311, 3600).await;
+    let remedy = "no right to call pidfd_getfd; run with CAP_SYS_PTRACE";
+    if machine::skips(options_of_peer(&client).is_err(), "unavoidable", remedy) {
+        return;
+    }
+    // The broker's socket gets its options last.
+    let is_set = || options_of_peer(&socket).unwrap().0;
+    wait::until("the options of a lasting connection", is_set).await;
+    let timeouts = [&client, &socket].map(|end| options_of_peer(end).unwrap().1);
+    assert_eq!(timeouts, [Some(Duration::from_secs(2 * 3600)), None]);
 }
