@@ -303,7 +303,8 @@ async fn listeners_pools_and_weights_change_without_affecting_clients_of_remaini
         + &pool("one", &[(one, 3), (two, 1)]);
     let text = head(live.admin, "[log]\nlevel = \"debug\"") + &rest;
     // Unlike a reload, a check names the changes also when it is repeated.
-    let (_, output) = live.reload_text(&text, &["--check"]);
+    let (code, output) = live.reload_text(&text, &["--check"]);
+    assert_eq!(code, 0, "{output}");
     for line in [
         format!("pools.one.endpoints.{one}.weight: 1 -> 3"),
         "log.level: \"info\" -> \"debug\"".to_owned(),
@@ -316,6 +317,9 @@ async fn listeners_pools_and_weights_change_without_affecting_clients_of_remaini
     }
     let (code, output) = live.reload_text(&text, &[]);
     assert_eq!(code, 0, "{output}");
+    let log = live.process.running.log();
+    let changes = log.lines().find(|line| line.contains(" reloaded changes=")).unwrap();
+    assert!(["log.level", "listeners.new", "pools.two"].iter().all(|key| changes.contains(key)));
     assert!(stays.is_served().await);
     let _other = Device::connect(third, "by the new one").await;
     let _second = Device::connect(first, "by the old one").await;

@@ -27,8 +27,10 @@ pub(crate) fn binary_after(setup: &str) -> Command {
 /// Runs a command of the binary. On a busy machine, a reload can take longer than the instance waits
 /// for its result. It is then ordered again, which finds the same mistakes, but no more changes.
 pub(crate) fn final_output(command: &mut Command) -> Output {
-    let is_final =
-        |output: &Output| !String::from_utf8_lossy(&output.stderr).contains("still reading files");
+    let is_final = |output: &Output| {
+        let text = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        !text.concat().contains(" log for the result")
+    };
     let mut outputs = std::iter::repeat_with(|| command.output().unwrap()).take(20);
     outputs.find(is_final).expect("a reload that ends")
 }

@@ -139,7 +139,10 @@ async fn responses_of_a_live_tier_match_the_schema_and_every_route_is_described(
             "reload" => "?check",
             _ => "",
         };
-        let (status, response) = request(method, &(path + query)).await;
+        let target = path + query;
+        // On a busy machine, the result of a reload may come too late.
+        let answer = async || request(method, &target).await;
+        let (status, response) = wait::for_value(route, answer, |(status, _)| *status != 504).await;
         assert_eq!(status, 200, "{route}: {response}");
         assert_eq!(schema.faults(part, &response), [], "{route}: {response:#}");
     }

@@ -66,7 +66,10 @@ async fn every_route_needs_its_token_once_a_reload_has_set_it() {
         ("DELETE /api/v1/bans/CIDR", 403),
         ("GET /api/v1/reload", 403),
     ] {
-        assert_eq!(status(&site, request, Some(READER)).await, expected, "{request}");
+        // On a busy machine, the result of a reload may come too late.
+        let answer = async || status(&site, request, Some(READER)).await;
+        let status = wait::for_value(request, answer, |status| *status != 504).await;
+        assert_eq!(status, expected, "{request}");
     }
     assert!(!running.log().contains("-s3cret"), "{}", running.log());
 }
