@@ -31,8 +31,8 @@ CUSTOM = {"PodMonitor", "ServiceMonitor", "PrometheusRule", "Certificate"}
 # The program that EMQX's image starts.
 EMQX = "/opt/emqx/bin/emqx"
 
-# Those that the chart of the last release has, too.
-RELEASED_VALUES = {
+# The chart of the last release has all of these, too.
+VALUES = {
     "defaults": {},
     "one plain listener, no TLS": {"tls": {"secretName": ""}, "replicas": 1, "brokers": {"proxyProtocol": "off", "probe": "mqtt"}},
     "DaemonSet on the nodes' network": {
@@ -81,8 +81,6 @@ RELEASED_VALUES = {
         '[[listeners]]\nbind = "0.0.0.0:1883"\n'
         '[pools.p]\nendpoints = ["192.0.2.1:1883"]\n'
     },
-}
-VALUES = RELEASED_VALUES | {
     "brokers by name": {"brokers": {"name": "mosquitto"}},
     "splits and evacuations": {"brokers": {"routingTopic": "tidegate/probe", "emptyCutOffAfter": "1m", "emptyEvacuatingAfter": "5s"}},
     "EMQX's operator, with an API key": {"brokers": {"apiKeySecret": "emqx-key", "httpPort": 28083}},
@@ -139,8 +137,8 @@ REFUSED = [
     ({"brokers": {"name": "a", "discover": "dns+a://b:1883"}}, "brokers.name"),
     ({"certificate": {"enabled": True}}, "issuerRef"),
     ({"podMonitor": {"enabled": True}, "serviceMonitor": {"enabled": True}}, "enable one"),
-    ({"readToken": True} | RELEASED_VALUES["configuration of one's own"], "read.token"),
-    ({"serviceMonitor": {"enabled": True}} | RELEASED_VALUES["configuration of one's own"], "read.token"),
+    ({"readToken": True} | VALUES["configuration of one's own"], "read.token"),
+    ({"serviceMonitor": {"enabled": True}} | VALUES["configuration of one's own"], "read.token"),
     ({"readToken": True, "settings": {"admin": {"token_file": "/own/token"}}}, "read.token"),
     ({"podMonitor": {"enabled": True}} | releases.ADMIN_TLS, "scheme: https"),
     ({"serviceMonitor": {"enabled": True}} | releases.ADMIN_TLS, "scheme: https"),
@@ -311,7 +309,7 @@ def check_helm(tidegate):
             if word not in str(error):
                 miss(f"helm: {values} is refused without naming {word}: {error}")
     if released := releases.released_chart():
-        for fault in releases.released_values(released, RELEASED_VALUES):
+        for fault in releases.released_values(released, VALUES):
             miss(f"helm, the values of the last release: {fault}")
     checks = (
         releases.service_type,

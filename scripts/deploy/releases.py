@@ -103,14 +103,10 @@ def released_values(released: pathlib.Path, sets: dict[str, Json]) -> Iterator[s
     for name, values in sets.items():
         old = render_released(released, values)
         wanted = configuration(old)
-        # An intended change: a monitor gets the token that only reads.
-        for monitor in of_kind(old, "PodMonitor").values():
-            monitor["spec"]["podMetricsEndpoints"][0]["authorization"]["credentials"]["key"] = "read.token"
-            wanted["admin"] |= {"token_file": "/etc/tidegate/secrets/read.token", "write_token_file": wanted["admin"]["token_file"]}
         # The configuration is compared below. Hooks have a copy of it, and the name of the ConfigMap its checksum.
         for hook in (of_kind(old, "Pod") | of_kind(old, "Job")).values():
             hook["spec"].get("template", hook)["metadata"]["annotations"].pop("tidegate/config")
-        (config_map,) = of_kind(old, "ConfigMap")
+        (config_map,) = (key for key, found in of_kind(old, "ConfigMap").items() if "tidegate.toml" in found["data"])
         del old[config_map]
         for workload in (of_kind(old, "Deployment") | of_kind(old, "DaemonSet")).values():
             pod = workload["spec"]["template"]["spec"]

@@ -9,7 +9,7 @@ cd "$(dirname "$0")/../.."
 
 wants_source=
 if [ "${1-}" = --source ]; then wants_source=yes && shift; fi
-release=${1:-a6834a0d}
+release=${1:-8aab0d6e}
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 binary=$target/released/tidegate-$release
 

@@ -121,6 +121,8 @@ protocol = "mqtt-ws"
 mqtt.limits.topic_levels_max = 8
 [pools.brokers]
 """
+# The fixed header of the packets that the test cuts.
+HEADER_BYTES = 3
 
 
 async def open_played(accepted: asyncio.Queue[Stream], version: Version) -> tuple[WebSocket, Stream]:
@@ -151,36 +153,28 @@ async def test_websockets_stay_intact_through_takeovers_in_the_middle_of_a_packe
         await until_up(instance, 1)
 
     played = []
-    for version, cut in itertools.product((Version.V3_1_1, Version.V5), (1, 2, 3, 100)):
+    for version, cut in itertools.product((Version.V3_1_1, Version.V5), (1, 2, HEADER_BYTES, 100)):
         packet = publish(version, Message("a", b"x" * 200), 0)
-        played.append((*await open_played(accepted, version), version, packet, cut))
-    for running, following in itertools.pairwise((released, binary(), binary(), released, binary())):
-        # The release ends a message where its read ends. This build keeps one message open for the packet.
-        is_split = running == released
-        for client, broker, _, packet, cut in played:
-            for sender, receiver in ((client, broker), (broker, client)):
-                sender.write(packet[:cut])
-                if is_split:
-                    assert await receiver.read(cut) == packet[:cut]
+        played.append((*await open_played(accepted, version), packet, cut))
+    for following in (binary(), binary(), released, binary()):
+        # The packet's WebSocket message stays open, and the next process has to end it.
+        for client, broker, packet, cut in played:
+            client.write(packet[:cut])
+            broker.write(packet[:cut])
         old = lb.process
         await start(lb, following)
-        if is_split:
-            await old.ended()
+        # A process keeps a connection of which it has read only a part of a packet's header, until the rest arrives.
+        await eventually(lb.connections, lambda counts: sum(counts) >= sum(cut >= HEADER_BYTES for *_, cut in played))
 
-        for client, broker, version, packet, cut in played:
+        for client, broker, packet, cut in played:
             client.write(packet[cut:] + packet)
-            unread = packet[cut:] if is_split else packet
-            assert await broker.read(len(unread + packet)) == unread + packet
+            assert await broker.read(len(packet) * 2) == packet * 2
             broker.write(packet[cut:] + packet)
-            if following != released and (version == Version.V5 or not is_split):
-                assert await client.read_frame() == unread
+            for _ in range(2):
                 assert await client.read_frame() == packet
-            else:
-                assert await client.read(len(unread + packet)) == unread + packet
             broker.write(packet * 3)
             for _ in range(3):
                 assert await client.read_frame() == packet
-        # A connection inside an open message can move to the release only when that has ended.
         await old.ended()
 
 
@@ -277,7 +271,7 @@ async def test_a_mixed_tier_keeps_held_wills_through_takeovers(bed, released, di
         assert site.tier.logged_errors() == []
 
 
-# The `goodbye.hold` that the manual shows. It is the default of 0.8.0.
+# The `goodbye.hold` that the manual shows.
 USUAL_HOLD_S = 30
 # For so long, an old process without `handover_drain` has to keep its clients.
 KEPT_S = 3
@@ -411,7 +405,7 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
     """Plain clients keep their one connection throughout, also over WebSocket.
 
     Those with TLS reconnect, and the brokers share no sessions, so a lost hold is a will. An old process without holds publishes the
-    will of each, before that client is back. The releases may differ in their defaults, so each old process is asked for its own.
+    will of each, before that client is back.
     """
     site = Site(0, TierFromInit, Layout(INSTANCES, (1,) * 5), bed.folder)
     site.tier.binary = released
@@ -432,13 +426,9 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
             watchers = [asyncio.create_task(watch.ask_for_problems()) for watch in watches]
             watchers += [asyncio.create_task(watch.knock()) for watch in watches]
             closed_before, wills_before = site.ledger.dropped(), len(site.ledger.wills)
-            unheld = []
+            unheld = [] if has_holds else [client.id for client in site.clients if client.kind.transport.has_tls]
             for instance, member in enumerate(site.tier.instances):
                 await watches[instance].assert_measures()
-                old_config = await member.get("config")
-                with_tls = [client.id for client in site.clients if client.instance == instance and client.kind.transport.has_tls]
-                if old_config["goodbye"]["hold"] == "0s":
-                    unheld += with_tls
                 closed = site.ledger.dropped()
                 old, old_history, old_events = member.process, await history(member), await events(member)
                 await site.tier.upgrade(instance)
@@ -448,8 +438,7 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
                 for listener, transport in (("mqtt", Transport.TCP), ("ws", Transport.WS)):
                     own = sum(client.instance == instance and client.kind.transport == transport for client in plain)
                     await eventually(lambda: member.get(f"clients?listener={listener}"), lambda view: len(view["clients"]) == own)
-                if old_config["instance"]["handover_drain"] == "0s":
-                    await throughout(KEPT_S, site.ledger.dropped, lambda count: count == closed)
+                await throughout(KEPT_S, site.ledger.dropped, lambda count: count == closed)
                 old.send_signal(signal.SIGTERM)
                 await old.ended()
                 print(f"\n{member.name} has kept {len(old_events)} events and {sum(map(len, old_history.values()))} history points", end="")
@@ -481,8 +470,6 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
             print(harm)
             assert not any(harm.values())
             assert closed == len(site.clients) - len(plain)
-            if has_holds or next_binary == released:
-                assert len(unheld) == (0 if has_holds else closed)
             assert versions == {(await call(next_binary, "version")).stdout.strip().removeprefix("tidegate ")}
         assert site.tier.logged_errors() == []
 

@@ -178,7 +178,7 @@ async def test_the_questions_are_answered_beside_a_reconnect_loop(bed, ca, tier,
 
 
 @pytest.mark.skipif(not os.environ.get("RELEASED"), reason="RELEASED names no binary of another release")
-async def test_a_mixed_tier_answers_and_marks_what_the_release_cannot_measure(bed, ca):
+async def test_a_mixed_tier_answers_at_either_release(bed, ca):
     await bed.mosquittos(A, B, C)
     (released,) = await bed.tier(CONFIG, (FIRST,), os.path.realpath(os.environ["RELEASED"], strict=True))
     tier = [released, bed.instance("lb-1", SECOND), bed.instance("lb-2", THIRD)]
@@ -192,10 +192,10 @@ async def test_a_mixed_tier_answers_and_marks_what_the_release_cannot_measure(be
     await flood(bed, tier[1])
     await fail_devices(bed, ca, SECOND)
 
-    assert re.search(r"flooder .* K?B\nmeter-1 .* B avg$", await ask(tier, "clients --sort rate"))
-    assert re.search("(?s)meter-1 from .*lb-0 does not report how far back", await ask(tier, "why meter-1"))
+    assert re.search(r"flooder .* K?B\nmeter-1 .* B$", await ask(tier, "clients --sort rate"))
+    assert re.search("(?s)meter-1 from .*ended connections are remembered since", await ask(tier, "why meter-1"))
     assert "unverified certificate meter-4711" in await ask(tier, "why meter-4711")
-    # The released instance asks the others, and passes on the fields that it does not know.
+    # The released instance asks the others.
     fastest = (await released.query("clients", "--sort", "rate"))["clients"][0]
     assert (fastest["client_id"], fastest["rate_span_ms"] >= 1000) == ("flooder", True)
     assert " UTC, " in await released.command("why", "meter-312")

@@ -206,8 +206,8 @@ LIMITS = (
     Limit(VERIFIER, "a date before 1970", _below_root(lambda each: each.years[0] < 1970)),
     Limit(VERIFIER, "a listed device's own signature is invalid or made with SHA-1", _has_bad_self_signature),
     Limit(VERIFIER, "has a repeated or malformed standard extension", _lists_malformed_ca_among_others, cause="does not start"),
-    Limit(VERIFIER, "only its `nsCertType` marks it as a CA", _has_root_without_ca_flag, is_new=True),
-    Limit("access-control.md", "If a CA in `client_ca` has no list", _lists_ca_without_list, is_new=True, cause="does not start"),
+    Limit(VERIFIER, "only its `nsCertType` marks it as a CA", _has_root_without_ca_flag),
+    Limit("access-control.md", "If a CA in `client_ca` has no list", _lists_ca_without_list, cause="does not start"),
     Limit("certificates.md", "because the common name is ignored", _is_broker_without_name),
     Limit("certificates.md", "A broker with a P-521 key needs TLS 1.3", _is_broker_with_p521_and_tls_1_2),
 )

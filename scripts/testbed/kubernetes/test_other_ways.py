@@ -84,20 +84,20 @@ async def test_with_holds_planned_changes_publish_no_will(fresh):
 
 
 async def test_upgrade_from_the_last_release(fresh):
-    """That release holds wills by default, and the upgrade sets the key that keeps it so."""
     fresh.has_holds = True
     await create_secrets(fresh)
     chosen = {
         "image": cluster.image("released"),
         "resources": RESOURCES,
         "brokers": {"selector": brokers.LABELS, "proxyProtocol": "off", "probe": "mqtt"},
+        "settings": {"goodbye": {"hold": "30s"}},
     }
     await fresh.helm("install", chosen, Path(os.environ["RELEASED_SOURCE"], "deploy/helm/tidegate"))
     await fresh.settled()
     await fresh.connect()
     secrets = await fresh.namespace.get("secrets/tidegate")
     image = f"image.repository={cluster.image('current')['repository']}"
-    await fresh.namespace.run("helm", "upgrade", "tidegate", str(CHART), "--reuse-values", "--set", f"{image},settings.goodbye.hold=30s")
+    await fresh.namespace.run("helm", "upgrade", "tidegate", str(CHART), "--reuse-values", "--set", image)
     await fresh.settled()
     assert await fresh.assert_unharmed("upgraded") >= CLIENTS
     assert fresh.is_level(5)
