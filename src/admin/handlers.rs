@@ -162,7 +162,7 @@ pub(super) async fn respond(
             json(StatusCode::OK, &StatusView { may_write: admitted.may_write, ..backend.status() })
         }
         Route::Pools => {
-            let holds_wills = Some(backend.holds_wills());
+            let holds_wills = backend.holds_wills();
             json(StatusCode::OK, &json!(PoolsView { pools: backend.pools(), holds_wills }))
         }
         Route::Pool(name) => pool(backend, &name),

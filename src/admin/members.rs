@@ -87,9 +87,9 @@ pub(super) fn respond_to_member(
         Some(json!(CountReply { connections: connections as u64 }).to_string())
     };
     match request {
-        MemberRequest::Status => Some(
-            json!(StatusReply { instance: backend.name().to_owned(), reloads: true }).to_string(),
-        ),
+        MemberRequest::Status => {
+            Some(json!(StatusReply { instance: backend.name().to_owned() }).to_string())
+        }
         // `respond` awaits these.
         MemberRequest::Reload(_) | MemberRequest::LoadFiles => None,
         MemberRequest::Problems => problems::fitted(backend.facts(), bytes_max),

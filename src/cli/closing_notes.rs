@@ -10,7 +10,7 @@ use tidegate_api::views::PoolView;
 /// Notes that moved clients get their wills published, if the instance holds none.
 pub(super) fn note_wills(client: &Client) {
     let pools = client.pools().and_then(|pools| pools.view());
-    if pools.is_ok_and(|view| view.holds_wills == Some(false)) {
+    if pools.is_ok_and(|view| !view.holds_wills) {
         eprint_line(
             "note: brokers will publish the wills of the moved clients; goodbye.hold avoids that (docs/wills.md)",
         );
@@ -30,9 +30,10 @@ pub(super) fn warn_of_rate(
     let Ok(view) = client.pools().and_then(|pools| pools.view()) else {
         return;
     };
-    let consequence = match view.holds_wills {
-        Some(false) => "they will wait to get back in, or be refused",
-        Some(true) | None => "brokers publish the wills of those that do not get back in",
+    let consequence = if view.holds_wills {
+        "brokers publish the wills of those that do not get back in"
+    } else {
+        "they will wait to get back in, or be refused"
     };
     for pool in view.pools.iter().filter(|pool| is_affected(pool)) {
         if let Some(max) = pool.close_rate_max.filter(|max| rate > *max) {

@@ -156,7 +156,7 @@ impl<'a> ConfigTable<'a> {
     }
 
     /// Hides keys that have no effect from the API. `check` compares the file with what a running
-    /// instance shows, so these must be the keys that 0.8.0 hides.
+    /// instance shows, so these must be the keys that the last release hides.
     pub(super) fn hide(&self, keys: &[&str]) {
         self.shown.borrow_mut().retain(|key, _| !keys.contains(&key.as_str()));
     }

@@ -57,6 +57,15 @@ impl SocketCount {
         self.all.saturating_sub(self.own.max(own))
     }
 
+    /// The connections of all old processes. What some of them have `published` is more exact,
+    /// unless the kernel shows that another one runs.
+    fn of_old_processes(self, published: Option<u64>, own: impl FnOnce() -> u64) -> u64 {
+        match published {
+            Some(published) if !self.proves_others() => published,
+            _ => self.of_others(own()).max(published.unwrap_or(0)),
+        }
+    }
+
     /// Whether an unknown process must have some of the connections.
     const fn proves_others(self) -> bool {
         self.all > self.own + self.explained
@@ -74,10 +83,8 @@ impl OldProcesses {
     }
 
     pub(crate) fn connections(&self) -> u64 {
-        self.published().unwrap_or_else(|| {
-            let last_read = *self.last_read.lock();
-            last_read.of_others(self.own_connections())
-        })
+        let last_read = *self.last_read.lock();
+        last_read.of_old_processes(self.published(), || self.own_connections())
     }
 
     /// Reads the kernel's table for as long as an old process may run that is not received, and this
@@ -108,8 +115,10 @@ impl OldProcesses {
                 .filter(|state| *state != MemberState::Gone)
                 .collect();
             // A member that is lost may have been killed or cut off, and only the kernel can tell.
-            let is_unexplained =
-                states.contains(&MemberState::Lost) || self.last_read.lock().proves_others();
+            // An old process of a release that is too old is no member at all.
+            let is_unexplained = states.contains(&MemberState::Lost)
+                || view.as_ref().is_some_and(|view| !view.incompatible.is_empty())
+                || self.last_read.lock().proves_others();
             let read = if self.published().is_none() || is_unexplained {
                 self.read_table().await
             } else {
@@ -184,6 +193,14 @@ mod tests {
         let read = SocketCount { all: 100, own: 30, explained: 0 };
         for (own, expected) in [(30, 70), (45, 55), (120, 0), (10, 70)] {
             assert_eq!(read.of_others(own), expected, "{own}");
+        }
+    }
+
+    #[test]
+    fn the_clients_of_an_old_process_that_is_no_member_count_beside_those_of_a_member() {
+        for (all, expected) in [(0, 20), (50, 20), (57, 27)] {
+            let read = SocketCount { all, own: 30, explained: 20 };
+            assert_eq!(read.of_old_processes(Some(20), || 30), expected, "{all}");
         }
     }
 

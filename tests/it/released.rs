@@ -68,7 +68,7 @@ fn orders(text: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn orders_that_a_release_stored_hold_and_are_stored_as_it_reads_them() {
-    for state in ["state-0.1.0", "state-0.8.0"] {
+    for state in ["state-0.1.0", "state-0.8.0", "state-0.9.0"] {
         assert_orders_hold(state).await;
     }
 }
@@ -133,7 +133,7 @@ const RELOAD_RULE: &str = "THE RELOAD SOCKET IS RELEASED: after an upgrade, `sys
 
 #[tokio::test]
 async fn the_reload_socket_sends_what_the_last_releases_command_reads() {
-    let instance = Instance::start("state-0.8.0").await;
+    let instance = Instance::start("state-0.9.0").await;
     let mut reload_socket =
         BufReader::new(UnixStream::connect(instance.folder.path().join("reload.sock")).unwrap());
     let mut pid = String::new();

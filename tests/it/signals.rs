@@ -97,7 +97,11 @@ async fn a_takeover_continues_after_the_new_process_was_suspended() {
     starting.process.signal(Signal::STOP);
     starting.wait_state('T').await;
     starting.process.signal(Signal::CONT);
-    starting.old.get_mut().write_all(b"{\"Sockets\":[]}\n{\"Yours\":{}}\n").unwrap();
+    starting
+        .old
+        .get_mut()
+        .write_all(b"{\"Sockets\":[]}\n{\"Yours\":{\"release\":\"1.0.0\"}}\n")
+        .unwrap();
     starting.process.wait_logged(1, "started").await;
     assert!(starting.old.lines().map_while(Result::ok).any(|line| line.contains("Serving")));
 }

@@ -100,7 +100,6 @@ pub struct ClientsView {
     /// Who connected most often in the last ten minutes, for `sort=connects`.
     pub busiest: Vec<BusiestView>,
     /// How far back each instance remembers ended connections, for queries about one client.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub memory: Vec<MemoryView>,
     /// With `?tier`: the other members that were queried.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -114,8 +113,8 @@ pub struct ClientsView {
 pub struct MemoryView {
     /// The instance.
     pub instance: String,
-    /// Unix milliseconds; none if the instance does not report it.
-    pub since_ms: Option<u64>,
+    /// Unix milliseconds.
+    pub since_ms: u64,
     /// A later time that applies to the clients and addresses with most ended connections, if they
     /// have lost some.
     pub frequent_since_ms: Option<u64>,
@@ -144,7 +143,6 @@ pub struct RefusalView {
     /// Seconds since the last refusal.
     pub last_ago_s: u64,
     /// The time of the last refusal, in Unix milliseconds.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub last_at_ms: Option<u64>,
     /// The ban that applies to it now.
     pub ban: Option<String>,
@@ -199,8 +197,7 @@ pub struct ClientView {
     /// "kept" if the client's session outlives the connection, else "clean".
     pub session: Option<Cow<'static, str>>,
     /// The client's will: "none", "immediate" if the broker publishes it as soon as the connection
-    /// is lost, else "delayed". "unknown" for a connection that was handed over without this
-    /// information.
+    /// is lost, else "delayed".
     pub will: Option<Cow<'static, str>>,
     /// "TLSv1.3", or none.
     pub tls: Option<Cow<'static, str>>,
@@ -223,7 +220,6 @@ pub struct ClientView {
     /// Milliseconds from the client's CONNECT to the broker's CONNACK.
     pub join_ms: u32,
     /// The time of the accept, in Unix milliseconds.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub began_at_ms: Option<u64>,
     /// Seconds since accept, or until it ended.
     pub age_s: u64,
@@ -240,6 +236,7 @@ pub struct ClientView {
     pub quiet_s: u64,
     /// The time of that byte, in Unix milliseconds, to a quarter of a second. None if no byte of
     /// the client has reached a broker that accepted it.
+    // 0.9.0 lacks this field. The next release can delete the mark.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub last_byte_at_ms: Option<u64>,
     /// Data waits for the client, and it has read none for 10 s or more. Only in the response for
@@ -300,7 +297,6 @@ pub struct EndView {
     /// Seconds since then.
     pub ago_s: u64,
     /// The time of the end, in Unix milliseconds.
-    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub at_ms: Option<u64>,
 }
 
@@ -314,12 +310,8 @@ pub fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> 
         // querying that member directly would return no more.
         let (reply, status) = other
             .read_listed(|reply: &ClientsReply| reply.is_cut && reply.clients.len() < query.limit);
-        let ClientsReply { clients, refused, mut memory, cursor, is_cut, .. } =
+        let ClientsReply { clients, refused, memory, cursor, is_cut, .. } =
             reply.unwrap_or_default();
-        if status.answered && query.selector.is_some() && memory.is_empty() {
-            let instance = other.member.clone();
-            memory.push(json!(MemoryView { instance, ..MemoryView::default() }));
-        }
         members.push(status);
         has_more |= cursor.is_some() || is_cut;
         for (key, list) in [("clients", clients), ("refused", refused), ("memory", memory)] {
@@ -501,18 +493,17 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_does_not_report_its_memory_is_listed_without_a_time() {
+    fn each_member_that_answers_is_listed_with_its_memory() {
         let reply = |member: &str, response| MemberResponse { member: member.into(), response };
         let others = [
             reply("lb-2", Some(json!({ "memory": [{ "instance": "lb-2", "since_ms": 7 }] }))),
-            reply("lb-3", Some(json!({ "clients": [] }))),
-            reply("lb-4", None),
+            reply("lb-3", None),
         ];
         let query = QueryScope::default().search("meter-7", ClientQuery::default());
         let all = ClientsView::deserialize(merge(json!(ClientsView::default()), &others, &query));
         let memory = all.unwrap().memory;
         let found: Vec<_> = memory.iter().map(|one| (&*one.instance, one.since_ms)).collect();
-        assert_eq!(found, [("lb-2", Some(7)), ("lb-3", None)]);
+        assert_eq!(found, [("lb-2", 7)]);
     }
 
     #[test]

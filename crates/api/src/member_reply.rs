@@ -15,8 +15,6 @@ use serde_json::Value;
 pub struct StatusReply {
     /// The member's name.
     pub instance: String,
-    /// Always true. Without it, 0.8.0 does not ask the member to reload.
-    pub reloads: bool,
 }
 
 /// The reply to `MemberRequest::LoadFiles`: the changed files that are not in force, in words for

@@ -112,8 +112,7 @@ pub struct PoolsView {
     /// The pools, sorted by name.
     pub pools: Vec<PoolView>,
     /// Whether this instance holds the wills of the clients that it closes (`goodbye.hold`).
-    #[cfg_attr(test, schemars(with = "bool", extend("optional" = true)))]
-    pub holds_wills: Option<bool>,
+    pub holds_wills: bool,
 }
 
 /// One pool of `GET /api/v1/pools`.

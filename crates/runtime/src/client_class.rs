@@ -11,7 +11,7 @@ pub struct ClientClass {
 
 const VERSIONS: [&str; 3] = ["3.1", "3.1.1", "5.0"];
 const SESSIONS: [&str; 2] = ["clean", "kept"];
-const WILLS: [&str; 4] = ["none", "delayed", "immediate", "unknown"];
+const WILLS: [&str; 3] = ["none", "delayed", "immediate"];
 
 impl ClientClass {
     /// The number of classes.
@@ -25,13 +25,6 @@ impl ClientClass {
             session: usize::from(keeps_session),
             will: will_delay_s.map_or(0, |delay_s| if delay_s > 0 { 1 } else { 2 }),
         }
-    }
-
-    /// This class with an unknown will, for a connection that was handed over without all that a
-    /// hold needs.
-    #[must_use]
-    pub const fn with_unknown_will(self) -> Self {
-        Self { will: WILLS.len() - 1, ..self }
     }
 
     /// All classes, in the order of [`ClientClass::index`].
@@ -58,14 +51,13 @@ impl ClientClass {
         SESSIONS[self.session]
     }
 
-    /// 0 without a will, 1 with a delayed one, 2 with an immediate one, 3 if it is unknown and so
-    /// cannot be held.
+    /// 0 without a will, 1 with a delayed one, 2 with an immediate one.
     pub const fn will_rank(self) -> usize {
         self.will
     }
 
     /// "none"; "immediate" if the broker publishes the will as soon as the connection is lost, else
-    /// "delayed"; or "unknown".
+    /// "delayed".
     pub const fn will(self) -> &'static str {
         WILLS[self.will]
     }

@@ -100,14 +100,12 @@ const refusalStory = refusal =>
 // Since when all instances remember ended connections.
 const memoryNote = memory => {
   const since = Math.max(0, ...memory.map(reach => reach.since_ms)), frequent = Math.max(0, ...memory.map(reach => reach.frequent_since_ms));
-  const unknown = memory.filter(reach => !reach.since_ms).map(reach => reach.instance);
   return since && make(
     "p",
     "soft",
     "Ended connections are remembered since " + time(since),
     frequent > since && ", frequent ones of a client or address since " + time(frequent),
     ". The access log has earlier ones.",
-    unknown.length && " That time is unknown for " + listed(unknown) + ".",
   );
 };
 const showFound = (name, answers) => {

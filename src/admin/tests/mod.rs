@@ -330,7 +330,7 @@ impl AdminBackend for FakeBackend {
         let is_status = *request == MemberRequest::Status;
         let response = match name {
             "silent" => None,
-            "crashing" => is_status.then(|| serde_json::json!({ "reloads": true })),
+            "crashing" => is_status.then(|| serde_json::json!({ "instance": name })),
             _ => return Box::pin(async { Vec::new() }),
         };
         let response = MemberResponse { member: name.into(), response };

@@ -129,7 +129,7 @@ pub(crate) fn certificate_hint(response: &ClientsView, asked: &str) -> String {
 /// Since when all instances remember ended connections.
 pub(crate) fn memory_notes(memory: &[MemoryView]) -> String {
     let mut out = String::new();
-    if let Some(since_ms) = memory.iter().filter_map(|one| one.since_ms).max() {
+    if let Some(since_ms) = memory.iter().map(|one| one.since_ms).max() {
         write!(out, "ended connections are remembered since {}", time_of_day(since_ms)).ok();
         let frequent_ms = memory.iter().filter_map(|one| one.frequent_since_ms).max();
         if let Some(frequent_ms) = frequent_ms.filter(|frequent_ms| *frequent_ms > since_ms) {
@@ -141,9 +141,6 @@ pub(crate) fn memory_notes(memory: &[MemoryView]) -> String {
             .ok();
         }
         out.push_str("; the access log has earlier ones\n");
-    }
-    for one in memory.iter().filter(|one| one.since_ms.is_none()) {
-        writeln!(out, "{} does not report how far back it remembers", plain(&one.instance)).ok();
     }
     out
 }
@@ -504,7 +501,6 @@ mod tests {
         let memory = json!([
             { "instance": "lb-1", "since_ms": NOON_MS - 5000, "frequent_since_ms": NOON_MS + 2000 },
             { "instance": "lb-2", "since_ms": NOON_MS },
-            { "instance": "lb-3" },
         ]);
         let text = client_reports(&view(&json!({ "clients": clients, "memory": memory })));
         let last_lines = "  began   2024-02-29 12:00:00 UTC\n  \
@@ -514,8 +510,7 @@ mod tests {
             ended   2024-02-29 12:00:11 UTC, 49 s ago, after 9 s\n  \
             ended   2024-02-29 12:00:10 UTC, 50 s ago, after 9 s\n\
             ended connections are remembered since 2024-02-29 12:00:00 UTC, frequent ones of a client or address \
-            since 2024-02-29 12:00:02 UTC; the access log has earlier ones\n\
-            lb-3 does not report how far back it remembers\n";
+            since 2024-02-29 12:00:02 UTC; the access log has earlier ones\n";
         assert!(text.ends_with(last_lines), "{text}");
     }
 

@@ -54,8 +54,16 @@ fn every_message_of_the_last_release_is_read_and_written_unchanged() {
             .unwrap_or_else(|error| panic!("{error}: {line}\n{RULE}"));
         if let HandoverMessage::Yours(state) = &message {
             assert!(!state.is_too_old());
-            // Without this key, the release expects no held wills.
-            released["Yours"].as_object_mut().unwrap().remove("passes_wills");
+        }
+        // 0.9.0 sends `boundary`, but neither requires nor uses it. The next release can delete this.
+        for state in
+            released.get_mut("Connections").and_then(Value::as_array_mut).into_iter().flatten()
+        {
+            for side in ["client", "broker"] {
+                if let Some(framing) = state["position"][side].as_object_mut() {
+                    framing.remove("boundary");
+                }
+            }
         }
         // A value that is read wrongly is also written wrongly, so this compares every value.
         let today = serde_json::to_value(&message).unwrap();
@@ -63,4 +71,24 @@ fn every_message_of_the_last_release_is_read_and_written_unchanged() {
         kinds.insert(std::mem::discriminant(&message));
     }
     assert_eq!(kinds.len(), 9, "the fixture has a line for each `HandoverMessage`");
+}
+
+/// A field has to be optional for one release before the next can stop sending it.
+#[test]
+fn messages_are_read_without_the_fields_that_only_the_last_release_needs() {
+    let mut removed = 0;
+    for line in LINES.lines() {
+        let mut message: Value = serde_json::from_str(line).unwrap();
+        for (at, key) in [
+            ("/Yours", "links_wills"),
+            ("/Connections/0", "is_between_packets"),
+            ("/Connections/0", "framed"),
+            ("/Connections/0/details", "is_will_unknown"),
+        ] {
+            let fields = message.pointer_mut(at).and_then(Value::as_object_mut);
+            removed += usize::from(fields.and_then(|fields| fields.remove(key)).is_some());
+        }
+        serde_json::from_str::<HandoverMessage>(&message.to_string()).unwrap();
+    }
+    assert_eq!(removed, 4);
 }

@@ -58,10 +58,8 @@ pub(crate) async fn take_over(
     let taking = tokio::task::spawn_blocking(move || old_process.take_over(without));
     let taken = taking.await.map_err(|error| HandoverError::Io(io::Error::other(error)))?;
     let (old_process, inherited_state) = taken.map_err(|error| name_closed_api(error, pools))?;
-    if let Some(has_keys) = has_keys.filter(|_| inherited_state.links_wills) {
+    if let Some(has_keys) = has_keys {
         drop(tokio::time::timeout(KEYS_TIMEOUT, has_keys).await);
-    } else {
-        returns.unlink_predecessor();
     }
     let predecessors = inherited_state.predecessors_with(old_process.pid());
     metrics.inherit(&inherited_state.counters);

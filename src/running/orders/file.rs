@@ -326,16 +326,21 @@ mod tests {
 
     #[test]
     fn a_released_state_directory_keeps_its_meaning_and_is_written_unchanged() {
+        for state in ["state-0.8.0", "state-0.9.0"] {
+            assert_keeps_its_meaning(&Path::new("tests/fixtures/released").join(state));
+        }
+    }
+
+    fn assert_keeps_its_meaning(state: &Path) {
         for name in ["lb-1", "lb-2"] {
-            let file = file("tests/fixtures/released/state-0.8.0".as_ref(), name, None);
+            let file = file(state, name, None);
             let saved = load(&file.path).unwrap().unwrap();
             assert_eq!(
                 serde_json::to_vec_pretty(&saved).unwrap(),
                 std::fs::read(&file.path).unwrap()
             );
         }
-        let path = "tests/fixtures/released/state-0.8.0/lb-1.orders.json";
-        let mut saved = load(path.as_ref()).unwrap().unwrap();
+        let mut saved = load(&file(state, "lb-1", None).path).unwrap().unwrap();
         // A member that was stopped may still have a drain that the tier has lifted.
         saved.orders.push(Order { subject: "10.9.0.1:1883 emqx".into(), ..order() });
         let saved_ms = saved.saved_ms;

@@ -457,7 +457,7 @@ impl Pool {
             snapshot.endpoints.iter().map(|view| (view.id(), view.reported_health));
         let mut picker = self.picker.lock();
         PoolFacts {
-            claims: Some(picker.publish_claims(now)),
+            claims: picker.publish_claims(now),
             counts: picker.counts(),
             rate: picker.rate(now),
             reported_health: reported_health

@@ -328,7 +328,7 @@ async fn an_instance_whose_clock_is_wrong_stays_alone_and_both_sides_report_why(
 async fn a_member_that_is_too_old_is_named_and_not_counted() {
     let mut tier = TestCluster::new();
     let [a, b, _c] = tier.start_three().await;
-    tier.release = "0.7.0";
+    tier.release = "0.8.0";
     let old = tier.start("old").await;
     old.hold(9);
     let refused = [(old.cluster.addr(), Incompatibility::Format)];

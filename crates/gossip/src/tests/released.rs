@@ -256,8 +256,12 @@ fn what_the_binary_of_the_last_release_sent_is_read_and_passed_on_whole() {
                 let update = decode(&message, &mut lists).expect(RULE).update;
                 let today = [true, false].map(|with_lists| encode(&update, with_lists).unwrap());
                 let again = decode(&today[0], &mut lists).expect(RULE).update;
+                // 0.9.0 sends a section of two bytes for no claims, which is not passed on. The next
+                // release can delete this.
+                let idle = update.pools.iter().filter(|(_, pool)| pool.facts.claims.is_empty());
+                let length = message.len() - 2 * idle.count();
                 // A section that is only passed on may change its place.
-                let is_same = again == update && today.iter().any(|one| one.len() == message.len());
+                let is_same = again == update && today.iter().any(|one| one.len() == length);
                 updates.push(update);
                 is_same
             }
@@ -269,8 +273,8 @@ fn what_the_binary_of_the_last_release_sent_is_read_and_passed_on_whole() {
         kinds.insert(kind);
     }
     assert_eq!(kinds.len(), 7, "the fixture has a line of each kind");
-    assert!(updates.iter().all(|update| update.id == "lb-1" && update.release == "0.8.0"));
-    assert!(updates.iter().any(|update| update.commit == "a6834a0d"));
+    assert!(updates.iter().all(|update| update.id == "lb-1" && update.release == "0.9.0"));
+    assert!(updates.iter().any(|update| update.commit == "8aab0d6e"));
     let mut records = updates.iter().flat_map(|update| &update.pools);
     assert!(records.any(|(_, record)| record.facts.will_keys.as_bytes().is_some()), "{RULE}");
 }

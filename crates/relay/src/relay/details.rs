@@ -50,8 +50,8 @@ pub(super) struct Details {
     /// For a client whose will may be held, or that may end the hold of one.
     #[serde(flatten)]
     pub(super) will: Option<Box<WillRecord>>,
-    /// The connection was handed over without its will's topic and its subscriptions. 0.8.0 assumes
-    /// that if this field is missing.
+    /// Always false, and only sent because 0.9.0 requires it. The next release can delete it.
+    #[serde(skip_deserializing)]
     pub(super) is_will_unknown: bool,
     /// The client may be a member of a share group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -223,12 +223,11 @@ impl Details {
 
     /// `None` before the CONNECT, and for other protocols.
     pub(super) fn class(&self) -> Option<ClientClass> {
-        let class = ClientClass::new(
+        Some(ClientClass::new(
             self.level?,
             self.session_and_will.has_session(),
             self.session_and_will.will_delay_s(),
-        );
-        Some(if self.is_will_unknown { class.with_unknown_will() } else { class })
+        ))
     }
 
     /// What the client is recognised by when it comes back.

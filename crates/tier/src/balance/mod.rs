@@ -233,10 +233,13 @@ pub enum PickRefusal {
 #[strum(serialize_all = "snake_case")]
 pub enum PickReason {
     /// Least connections per weight over the tier.
+    // 0.9.0 passes on the reason `JoinCapped` of still older releases. The next release can delete
+    // the alias.
+    #[serde(alias = "JoinCapped")]
     LeastConnections,
-    /// Least connections among the endpoints of the own zone. It is handed over to a new process as
-    /// `LeastConnections`, because 0.8.0 does not know this reason.
-    #[serde(rename = "LeastConnections", skip_deserializing)]
+    /// Least connections among the endpoints of the own zone.
+    // 0.9.0 cannot read this name, but this release can. The next one can delete the attribute.
+    #[serde(rename(serialize = "LeastConnections"))]
     OwnZone,
     /// The endpoint's turn.
     RoundRobin,
@@ -248,9 +251,6 @@ pub enum PickReason {
     Affinity,
     /// The only eligible endpoint.
     OnlyOne,
-    /// All endpoints were beyond `join_rate`. Only connections that were taken over from an earlier
-    /// release have this reason.
-    JoinCapped,
     /// No proven endpoint of its priority or a better one was eligible.
     Unproven,
     /// On trial after an ejection, or because most other members report it as down.

@@ -9,7 +9,7 @@ use crate::members::gossiped::{MemberStart, Readers};
 use crate::members::peer::PoolFacts;
 use crate::members::push_schedule::Push;
 use crate::members::record::{
-    FILLS_GAPS_ONCE, Heartbeat, MemberPhase, MemberTag, MemberUpdate, PoolRecord, SinceLastHeard,
+    Heartbeat, MemberPhase, MemberTag, MemberUpdate, PoolRecord, SinceLastHeard,
 };
 use crate::name::report::NameReport;
 use crate::orders::Order;
@@ -63,7 +63,6 @@ impl PoolReport {
         let mut sections = PoolRecord::listeners_section(self.listeners);
         sections.extend(self.jobs.as_deref().map(PoolRecord::jobs_section));
         sections.extend(self.name.as_ref().and_then(codec::name_section));
-        sections.push((FILLS_GAPS_ONCE, Vec::new()));
         sections.extend(self.access_control.map(PoolRecord::access_control_section));
         (self.pool, PoolRecord { version, fingerprint, facts, sections })
     }

@@ -420,7 +420,7 @@ fn a_restart_with_a_lower_generation_raises_it() {
 
 fn claiming(count: u32, number: u64) -> Vec<PoolReport> {
     let mut reports = reports(count);
-    reports[0].facts.claims = Some(vec![Claim { number, clients: 5, evens_member: true }]);
+    reports[0].facts.claims = vec![Claim { number, clients: 5, evens_member: true }];
     reports
 }
 

@@ -151,14 +151,8 @@ pub struct RefusedLogin {
     pub ago_ms: u64,
     /// Milliseconds since the first of its refusals in a row.
     pub first_ago_ms: u64,
-    /// A broker has accepted this client or its credentials before. A release that does not say so
-    /// counts every refusal.
-    #[serde(default = "is_assumed_served")]
+    /// A broker has accepted this client or its credentials before.
     pub was_served: bool,
-}
-
-const fn is_assumed_served() -> bool {
-    true
 }
 
 /// The limits and the configuration of an instance.

@@ -158,7 +158,7 @@ pub struct ClosedClient {
 
 /// A connection that may be the return of a closed client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "SentComeback", into = "SentComeback")]
+#[serde(from = "ReceivedComeback")]
 pub struct Comeback {
     /// The keys from the new connection's CONNECT.
     pub keys: ClientKeys,
@@ -166,37 +166,19 @@ pub struct Comeback {
     pub stage: ComebackStage,
 }
 
-/// A [`Comeback`] between processes. 0.8.0 sends and expects [`ComebackStage::Unserved`] and
+/// A [`Comeback`] from another process. 0.9.0 sends [`ComebackStage::Unserved`] and
 /// [`ComebackStage::Denied`] as a refused comeback without keys, with the client id in a field of
-/// its own.
-#[derive(Serialize, Deserialize)]
-struct SentComeback {
+/// its own. It reads the plain form, too, so the next release can delete this type.
+#[derive(Deserialize)]
+struct ReceivedComeback {
     keys: ClientKeys,
     stage: ComebackStage,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     unserved: Option<WillKey>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     denied: Option<WillKey>,
 }
 
-impl From<Comeback> for SentComeback {
-    fn from(Comeback { keys, stage }: Comeback) -> Self {
-        let nobody = Self {
-            keys: ClientKeys::default(),
-            stage: ComebackStage::NotAccepted,
-            unserved: None,
-            denied: None,
-        };
-        match stage {
-            ComebackStage::Unserved => Self { unserved: keys.id, ..nobody },
-            ComebackStage::Denied => Self { denied: keys.id, ..nobody },
-            _ => Self { keys, stage, ..nobody },
-        }
-    }
-}
-
-impl From<SentComeback> for Comeback {
-    fn from(SentComeback { keys, stage, unserved, denied }: SentComeback) -> Self {
+impl From<ReceivedComeback> for Comeback {
+    fn from(ReceivedComeback { keys, stage, unserved, denied }: ReceivedComeback) -> Self {
         unserved
             .map(Self::unserved)
             .or_else(|| denied.map(Self::denied))

@@ -34,9 +34,6 @@ pub(crate) struct Crl {
     pub(crate) path: PathBuf,
     /// The line where the list begins. `None`: the file is DER.
     pub(crate) line: Option<usize>,
-    /// A certificate of the signer in `client_ca` has another name than the list, or other bytes
-    /// for it.
-    pub(crate) is_reencoded: bool,
     signer: OnceLock<Vec<u8>>,
     /// The need of the first certificate that was accepted by this list, or by one that it has
     /// replaced. The list's successors have to cover that, too.
@@ -213,14 +210,10 @@ fn with_signer(
         content: Arc::clone(parsed),
         path: file.path.to_owned(),
         line,
-        is_reencoded: false,
         signer: OnceLock::new(),
         relied_on_for: OnceLock::new(),
     };
     if let Some(signer) = signer(&list, context, file)? {
-        let cas = context.authorities.iter().filter(|ca| ca.public_key == signer.public_key);
-        let mut anchors = cas.filter_map(|ca| ca.anchor().ok());
-        list.is_reencoded = anchors.any(|ca| *ca.subject != *list.issuer.written);
         list.signer = signer.public_key.clone().into();
     }
     report_dates(&list, context.settings.crl_expired, file);

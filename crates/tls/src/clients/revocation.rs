@@ -256,12 +256,9 @@ impl Revocation {
         lists.into_iter().flat_map(|list| {
             let key_id = list.key_id.as_deref().unwrap_or_default();
             let issuer = &*list.issuer.written;
-            // 0.8.0 has this marker for a list that encodes its issuer's name differently than the
-            // CA does. Without it, its sessions would not resume here.
-            let reencoded = list.is_reencoded.then_some(&b"respelt"[..]);
             // A client that one partition has let in must not resume where there is another one.
             let scope = list.distribution_point.as_deref();
-            [issuer, key_id].into_iter().chain(reencoded).chain(scope).chain(list.serials())
+            [issuer, key_id].into_iter().chain(scope).chain(list.serials())
         })
     }
 }

@@ -165,9 +165,6 @@ impl Fingerprint {
         authorities: &[&CertificateFacts],
         revocation: &Revocation,
     ) -> Self {
-        // 0.8.0 has this marker. Without it, its sessions would not resume here.
-        let has_devices = authorities.iter().any(|facts| facts.may_sign().is_err());
-        let devices = has_devices.then_some(&b"devices do not sign"[..]);
         let authorities: BTreeSet<&[u8]> =
             authorities.iter().map(|facts| facts.der.as_ref()).collect();
         let auth: &[u8] = match auth {
@@ -181,9 +178,8 @@ impl Fingerprint {
         let listener = port.as_deref().unwrap_or(listener);
         let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("its name says TLS 1.3");
         let mut hash = suite.common.hash_provider.start();
-        // Without a limit there is no part for it, so that the tickets of 0.8.0 stay valid.
         let limit = intermediates_max.as_ref().map(std::slice::from_ref);
-        let parts = [listener.as_bytes(), auth].into_iter().chain(limit).chain(devices);
+        let parts = [listener.as_bytes(), auth].into_iter().chain(limit);
         // A client that got in while its CA had no list must not resume where lists are demanded.
         let parts = parts.chain(demands_lists.then_some(&b"each CA has a list"[..]));
         for part in parts.chain(authorities).chain(revocation.parts()) {

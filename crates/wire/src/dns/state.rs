@@ -29,8 +29,7 @@ pub fn state_query(apex: &Name, id: u16) -> Vec<u8> {
     query.to_vec().unwrap_or_default()
 }
 
-/// The word in a reply to [`state_query`]. It is empty if the reply is truncated, or from a release
-/// without the record.
+/// The word in a reply to [`state_query`]. It is empty if the reply is truncated, or lacks the record.
 ///
 /// `None`: it is no such reply, or from a server that is not authoritative for the zone.
 pub fn state_of(reply: &[u8], id: u16) -> Option<String> {

@@ -113,7 +113,7 @@ impl Returns {
     }
 
     /// Ends the link to the old process.
-    pub fn unlink_predecessor(&self) {
+    fn unlink_predecessor(&self) {
         let to_predecessor = self.state.lock().to_predecessor.take();
         drop(to_predecessor);
     }

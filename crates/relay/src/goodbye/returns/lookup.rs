@@ -2,7 +2,7 @@
 //! sides of it.
 
 use super::Membership;
-use super::request::{FoundClient, WANTS_CONNECTIONS, WillRequest, age_ms};
+use super::request::{FoundClient, WillRequest, age_ms};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ impl ClientSearch {
     /// Sends one query, and stores the replies that come within `span`.
     async fn ask(&mut self, cluster: &Cluster, members: Vec<SocketAddr>, span: Duration) {
         let aged = self.clients.iter().map(|(key, since)| (*key, age_ms(*since)));
-        let request = WillRequest::Connected(aged.chain([WANTS_CONNECTIONS]).collect()).encode();
+        let request = WillRequest::Connected(aged.collect()).encode();
         let Ok(mut replies) = cluster.inquire(QueryPurpose::Will, request, members, span) else {
             return;
         };

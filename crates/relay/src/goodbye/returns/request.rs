@@ -3,7 +3,6 @@
 //! Times are sent as ages, because the members' clocks differ.
 
 use serde::{Deserialize, Serialize};
-use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 use tidegate_runtime::clock::now;
 use tidegate_tier::wills::{ClientKeys, Comeback, ComebackStage, Tenant, WillKey};
@@ -35,10 +34,6 @@ impl WillRequest {
         }
     }
 }
-
-/// An entry of [`WillRequest::Connected`] that no connection matches. Without it, 0.8.0 replies with
-/// bare keys instead of [`FoundClient`].
-pub(super) const WANTS_CONNECTIONS: (WillKey, u64) = (WillKey(NonZeroU64::MIN), 0);
 
 /// An entry of the reply to [`WillRequest::Connected`]: the id or topic of a connection, its
 /// tenant, and its age in milliseconds. It has no field names, because there may be hundreds.
@@ -117,19 +112,23 @@ mod tests {
     }
 
     #[test]
-    fn an_unserved_client_is_sent_as_a_refused_comeback_without_keys() {
-        let request = WillRequest::Comebacks(vec![AgedComeback(Comeback::unserved(key(3)), 20)]);
-        let text = r#"comebacks [[{"keys":{"id":null,"login":null,"topic":null},"stage":"Refused","unserved":3},20]]"#;
-        assert_eq!(request.encode(), text);
-        assert_eq!(WillRequest::decode(text), Some(request));
-    }
-
-    #[test]
-    fn a_denied_client_is_sent_as_a_refused_comeback_without_keys() {
-        let request = WillRequest::Comebacks(vec![AgedComeback(Comeback::denied(key(3)), 20)]);
-        let text = r#"comebacks [[{"keys":{"id":null,"login":null,"topic":null},"stage":"Refused","denied":3},20]]"#;
-        assert_eq!(request.encode(), text);
-        assert_eq!(WillRequest::decode(text), Some(request));
+    fn unserved_and_denied_clients_are_sent_by_their_stage_and_read_in_both_forms() {
+        for (comeback, stage, field) in [
+            (Comeback::unserved(key(3)), "Unserved", "unserved"),
+            (Comeback::denied(key(3)), "Denied", "denied"),
+        ] {
+            let request = WillRequest::Comebacks(vec![AgedComeback(comeback, 20)]);
+            let today = format!(
+                r#"comebacks [[{{"keys":{{"id":3,"login":null,"topic":null}},"stage":"{stage}"}},20]]"#
+            );
+            let released = format!(
+                r#"comebacks [[{{"keys":{{"id":null,"login":null,"topic":null}},"stage":"Refused","{field}":3}},20]]"#
+            );
+            assert_eq!(request.encode(), today);
+            for text in [today, released] {
+                assert_eq!(WillRequest::decode(&text).as_ref(), Some(&request), "{text}");
+            }
+        }
     }
 
     #[test]

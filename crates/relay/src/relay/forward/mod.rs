@@ -217,17 +217,12 @@ impl Relay {
             return false;
         }
         let broker = self.down.position();
-        let mut position = RelayPosition {
+        let position = RelayPosition {
             packets: self.packets.as_deref().map(|packets| packets.position(broker)),
             client: self.client.position(),
             broker: self.broker.position(),
             boundaries: Boundaries { client: self.up.position(), broker },
         };
-        if let Some(framed) = &mut position.client
-            && connection.details().is_mqtt_5()
-        {
-            framed.boundary = broker;
-        }
         if !position.is_between() && !self.guard.context.registry.supports_positions() {
             return false;
         }
