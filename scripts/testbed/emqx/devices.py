@@ -80,6 +80,8 @@ class Presence:
 class Counts:
     messages: int
     missed: int
+    # A message counts once here, however many devices have missed it.
+    distinct_missed: int
     devices_that_missed: int
     # By one device.
     most_missed: int
@@ -87,11 +89,24 @@ class Counts:
     lost_sessions: int
     reconnects: int
 
+    @classmethod
+    def of(cls, messages: int, missed: Sequence[set[int]], *, wills: int, lost_sessions: int, reconnects: int) -> "Counts":
+        """`missed` has the numbers of the messages that each device has missed."""
+        return cls(
+            messages=messages,
+            missed=sum(map(len, missed)),
+            distinct_missed=len(set().union(*missed)),
+            devices_that_missed=sum(map(bool, missed)),
+            most_missed=max(map(len, missed)),
+            wills=wills,
+            lost_sessions=lost_sessions,
+            reconnects=reconnects,
+        )
+
     def __str__(self) -> str:
         harm = f"{self.reconnects} reconnects, {self.wills} wills, {self.lost_sessions} sessions lost"
-        return (
-            f"{harm}, {self.missed} of {self.messages} messages missed by {self.devices_that_missed} devices, up to {self.most_missed} each"
-        )
+        missed = f"{self.missed} of {self.messages} messages missed ({self.distinct_missed} distinct)"
+        return f"{harm}, {missed} by {self.devices_that_missed} devices, up to {self.most_missed} each"
 
 
 class _Gmqtt(gmqtt.Client):
@@ -295,12 +310,10 @@ class Fleet:
             first = min(received)
             own = {number for number in acknowledged if number >= first}
             due += len(own)
-            missed.append(len(own - received))
-        return Counts(
-            messages=due,
-            missed=sum(missed),
-            devices_that_missed=sum(map(bool, missed)),
-            most_missed=max(missed),
+            missed.append(own - received)
+        return Counts.of(
+            due,
+            missed,
             wills=self.wills,
             lost_sessions=sum(device.lost_sessions for device in devices),
             reconnects=sum(device.connects - 1 for device in devices),

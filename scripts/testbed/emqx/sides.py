@@ -13,6 +13,8 @@ from .devices import MESSAGES_PER_S, PAUSE_S, Counts, Fleet, Presence
 PHASE_S = 2 + PAUSE_S[1]
 # EMQX can lose a message that is published just as a session moves. On a busy host, it lost 7 in 891 moves behind HAProxy.
 MOVES_PER_LOSS = 100
+# All devices whose sessions move at that moment miss the same message, which is one event of chance. Up to seven were seen to do so.
+DEVICES_PER_LOSS = 10
 # Chance exceeds this in less than one of 100 comparisons. It allows 6 against none.
 DEVIATIONS = 2.5
 
@@ -37,8 +39,10 @@ def report(ours: object, theirs: object) -> None:
 
 def assert_no_worse(ours: Counts, theirs: Counts) -> None:
     """Judges a fault. A device misses its messages in a row, so this compares how many devices miss some, and the longest row."""
-    for what in ("reconnects", "wills", "lost_sessions", "devices_that_missed"):
+    for what in ("reconnects", "wills", "lost_sessions"):
         assert_no_more(what, getattr(ours, what), getattr(theirs, what))
+    if not is_within_emqx_losses(ours.distinct_missed, ours.missed, ours.reconnects):
+        assert_no_more("devices that missed messages", ours.devices_that_missed, theirs.devices_that_missed)
     assert ours.most_missed <= theirs.most_missed + PHASE_S * MESSAGES_PER_S
     if theirs.missed == 0:
         assert_few_missed(ours, theirs)
@@ -52,9 +56,15 @@ def assert_unharmed(ours: Counts, theirs: Counts | None = None) -> None:
 
 def assert_few_missed(ours: Counts, theirs: Counts | None) -> None:
     """An excess over HAProxy has to be within chance, and within what EMQX may lose in so many moves."""
-    control = theirs.missed if theirs else 0
-    assert ours.missed - control <= math.ceil(ours.reconnects / MOVES_PER_LOSS), f"{ours}; HAProxy: {theirs}"
-    assert_no_more("missed messages", ours.missed, control)
+    distinct, missed = (theirs.distinct_missed, theirs.missed) if theirs else (0, 0)
+    assert is_within_emqx_losses(ours.distinct_missed - distinct, ours.missed - missed, ours.reconnects), f"{ours}; HAProxy: {theirs}"
+    assert_no_more("distinct missed messages", ours.distinct_missed, distinct)
+
+
+def is_within_emqx_losses(distinct: int, missed: int, moves: int) -> bool:
+    """A whole fleet that moves at once may not miss a message either, although that is only one distinct message."""
+    losses = math.ceil(moves / MOVES_PER_LOSS)
+    return distinct <= losses and missed <= losses * DEVICES_PER_LOSS
 
 
 def assert_truly_reported(counts: Counts, presence: Presence, has_holds: bool = False) -> None:
