@@ -3,20 +3,20 @@
 #
 # SEEDS    plays so many fresh seeds (default 5000) and the tests in full size, and prints their figures. TIDEGATE_SIM_FROM names the first
 #          seed, and TIDEGATE_SIM_SEED a single one.
-# --fixed  plays what the commit gate does: the first seeds, and those in src/simulation/known_failures.txt
-# --build  only builds them
+# --fixed  plays what CI does: the first seeds, up to 100 for each test, with the same judgement
+# --build  only builds them, as for SEEDS
 # FILTER   a part of a test's name. The tiers of a million are a measurement, and only run if it has "million".
 #          TIDEGATE_SIM_SKIP leaves out the tests that have its value in their names.
 #
 # The usual SEEDS and FILTER for whole instances:
 #   2000 generated      tiers, fleets, orders and faults, with holds and with the defaults
-#   2000 no_conduct     faulty brokers and fleets, beside plain proxies
+#   1000 no_conduct     faulty brokers and fleets, beside plain proxies; a refactoring must keep its digest
 #   2000 no_failover    pools with backups, affinity and a fallback; a refactoring must keep its digest
 #   2000 no_incident    EMQX's splits, joins and evacuations, with and without the routing probe
 #   500 no_fleet        automatic moves of fleets with expired passwords and changing ids
 #   1000 no_brake       ordered moves of fleets with sleepers and changing ids, towards brokers that deny them
 #   1000 no_start       starts of brokers whose MQTT port opens before their API, also with the instances; slow APIs
-#   1000 no_outage      ports that fail for a while, beside a model of HAProxy
+#   1000 no_outage      ports that fail for a while, beside HAProxy; a refactoring must keep its digest
 #   1 hundred_thousand  100 000 clients on 4 and on 20 instances; also million and starved_tier
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -32,6 +32,8 @@ case ${1-} in
 --fixed)
     unset "${!TIDEGATE_SIM_@}"
     options=(--quiet)
+    # Optimising the main package takes longer than it saves in so few seeds.
+    instances+=(--config profile.sim.package.tidegate.opt-level=0)
     ;;
 --help | -h) exec sed -n '2,/^set /s/^# \?//p' scripts/sim.sh ;;
 0* | *[!0-9]*) sed -n '2,/^set /s/^# \?//p' scripts/sim.sh >&2 && exit 64 ;;

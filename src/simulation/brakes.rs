@@ -185,5 +185,5 @@ fn no_brake_opens_while_it_has_only_seen_denials() {
     for (seed, result) in &failed {
         println!("seed {seed}: {result:?} in {:?}", Scenario::generate(*seed));
     }
-    seeds.assert_no_new_failure(&failed.into_keys().collect());
+    seeds.assert_none_fails(&failed.into_keys().collect());
 }

@@ -5,7 +5,7 @@ use super::devices::{Change, Device, DeviceWill, Feed};
 use super::judge::{Finding, Verdict, judge};
 use super::limits::{Storm, budget, fill_up};
 use super::process::POOL;
-use super::seeds::Seeds;
+use super::seeds::{Seeds, seeds};
 use super::threads::{Ms, now_ms, sleep_ms};
 use super::world::{Setup, World, spread};
 use fastrand::Rng;
@@ -294,7 +294,7 @@ fn no_promise_is_broken() {
         }
     }
     println!("seeds {:?}: in how many, and how often: {reached:?}", seeds.range());
-    seeds.assert_no_new_failure(&failed);
+    seeds.assert_none_fails(&failed);
     let rare = [
         Finding::Released,
         Finding::ReleasedByTopic,
@@ -323,13 +323,13 @@ fn without_holds_each_will_comes_at_once_and_all_other_promises_are_kept() {
             failed.insert(seed);
         }
     }
-    seeds.assert_no_new_failure(&failed);
+    seeds.assert_none_fails(&failed);
 }
 
 #[test]
 fn a_seed_replays_exactly() {
     let hash = |seed| Scenario::generate(seed).play().1;
-    let seeds = Seeds::of("no_promise", SEEDS).range();
+    let seeds = seeds(SEEDS);
     for seed in seeds.clone().take(2.max(seeds.count() / 20)) {
         assert_eq!(hash(seed), hash(seed), "seed {seed}");
     }

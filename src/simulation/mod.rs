@@ -7,8 +7,9 @@
 //! Reading order: `threads` (time and its cost), `network`, `devices`, `brokers`, `logins`,
 //! `incidents` and `subscribers` (the surroundings), `worker` and `process` (an
 //! instance), `plain` (the reference), `world` (what a test can do), `judge` (what was promised),
-//! `seeds`. Then the tests: `generated`, `floor`, `failover`, `admission`, `access_control`,
-//! `brakes`, `holds`, `jobs`, `limits`, `moves`, `outages`, `scale`, `splits`, `starts`.
+//! `seeds` and `totals` (what chance may do). Then the tests: `generated`, `floor`, `failover`,
+//! `admission`, `access_control`, `brakes`, `holds`, `jobs`, `limits`, `moves`, `outages`, `scale`,
+//! `splits`, `starts`.
 //!
 //! `scripts/sim.sh` runs them, and `TIDEGATE_SIM_SEED=17 scripts/sim.sh 1 no_promise` replays one
 //! seed.
@@ -39,5 +40,6 @@ mod splits;
 mod starts;
 mod subscribers;
 mod threads;
+mod totals;
 mod worker;
 mod world;

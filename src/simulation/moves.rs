@@ -116,5 +116,5 @@ fn no_fleet_is_left_behind_by_an_automatic_move() {
     for (seed, count) in &left {
         println!("seed {seed}: {count} devices are left in {:?}", Scenario::generate(*seed));
     }
-    seeds.assert_no_new_failure(&left.into_keys().collect());
+    seeds.assert_none_fails(&left.into_keys().collect());
 }

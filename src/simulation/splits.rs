@@ -477,7 +477,7 @@ fn no_incident_is_worse_with_the_probe_and_its_keys() {
     println!(
         "seeds by the clients that each instance has closed in an undeclared split: {early:?}"
     );
-    seeds.assert_no_new_failure(&failed);
+    seeds.assert_none_fails(&failed);
 }
 
 fn silent_split(lasts: Ms, declared_after: Option<Ms>) -> Incident {

@@ -275,5 +275,5 @@ fn no_start_of_a_broker_turns_clients_away() {
     for (seed, result) in &failed {
         println!("seed {seed}: {result:?} in {:?}", Scenario::generate(*seed));
     }
-    seeds.assert_no_new_failure(&failed.into_keys().collect());
+    seeds.assert_none_fails(&failed.into_keys().collect());
 }

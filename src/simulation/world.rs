@@ -169,7 +169,9 @@ pub(super) struct World {
     pub(super) attempts: AtomicU32,
     /// The devices whose CONNACK has come while they, or their messages, waited for it.
     pub(super) served: Mutex<BTreeSet<usize>>,
-    proxies: Mutex<Vec<Arc<PlainProxy>>>,
+    /// When a connection was closed without a CONNACK, and of which device.
+    pub(super) refusals: Mutex<Vec<(Ms, usize)>>,
+    pub(super) proxies: Mutex<Vec<Arc<PlainProxy>>>,
 }
 
 /// A device's socket. When it is dropped, the device comes back as its habit is.
@@ -230,6 +232,7 @@ impl Drop for ClientSide {
     fn drop(&mut self) {
         match self.stage {
             ClientStage::Waiting => {
+                self.world.refusals.lock().push((now_ms(), self.device));
                 self.world.brokers.lock().devices[self.device].on_refusal();
                 self.try_again();
             }
@@ -271,6 +274,7 @@ impl World {
             away: AtomicUsize::new(0),
             attempts: AtomicU32::new(0),
             served: Mutex::default(),
+            refusals: Mutex::default(),
             proxies: Mutex::default(),
         })
     }
@@ -320,7 +324,7 @@ impl World {
     }
 
     pub(super) fn send_connect(&self, link: Link) -> Login {
-        Login::send(&self.brokers, &self.outside, link)
+        Login::send(&self.brokers, &self.outside, Link { sent_at: now_ms(), ..link })
     }
 
     /// Lets devices arrive at this rate, and waits until all are connected.

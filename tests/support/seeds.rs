@@ -1,106 +1,165 @@
-//! Which seeds a generated test of either simulation plays, and which of them may fail: exactly
-//! those in `known_failures.txt`.
+//! Which seeds a generated test of either simulation plays, and how many of them may fail.
+//!
+//! An invariant holds in every seed. Where chance or a known cause fails some seeds, their share
+//! has been measured, and may not grow. No bound names a seed, so each holds for fresh seeds, and
+//! after a change of the random draws. A better result always passes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 use std::num::NonZero;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Mutex;
 
-/// The list is read when a test runs, so that an edit needs no build.
-const KNOWN_FAILURES: &str = "src/simulation/known_failures.txt";
+/// Each bound of a generated test comes from `TIDEGATE_SIM_FROM=1000000 scripts/sim.sh 1000 TEST`.
+pub(super) const MEASURED_SEEDS: u32 = 1000;
 
-/// The tests that read the list. Each is a part of one test's name, and of no other's.
-const TESTS: [&str; 12] = [
-    "a_flaw",
-    "no_arrivals",
-    "no_brake",
-    "no_conduct",
-    "no_failover",
-    "no_fleet",
-    "no_incident",
-    "no_outage",
-    "no_promise",
-    "no_start",
-    "the_judge_passes",
-    "without_holds",
-];
+/// How often chance alone may exceed one bound. A run has about fifty bounds.
+const FALSE_ALARMS: f64 = 1.0 / 5000.0;
+
+/// The same for a sum, in standard deviations.
+pub(super) const DEVIATIONS: f64 = 3.5;
+
+/// How often the scenario of a known cause is played.
+const CAUSE_PLAYS: u64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Selection {
-    /// The first seeds, and all that are listed.
+    /// The first seeds.
     Fixed,
     /// `TIDEGATE_SIM_SEEDS` seeds from `TIDEGATE_SIM_FROM` on.
     Range,
-    /// `TIDEGATE_SIM_SEED`. It has to pass, even if it is listed.
+    /// `TIDEGATE_SIM_SEED`. It has to pass, whatever share may fail.
     Replay,
+}
+
+/// The seeds that the environment asks for, or the first `count`.
+pub(super) fn seeds(count: u64) -> Range<u64> {
+    Seeds::of("", count).range
 }
 
 #[derive(Debug)]
 pub(super) struct Seeds {
-    test: &'static str,
+    pub(super) test: &'static str,
     pub(super) selection: Selection,
     range: Range<u64>,
-    /// The seeds that are played and have to fail.
-    pub(super) known: BTreeSet<u64>,
 }
 
 impl Seeds {
-    /// `test` is one of [`TESTS`], and `count` is how many seeds it plays by default.
+    /// `test` is a part of the test's name, and `count` is how many seeds it plays by default.
     pub(super) fn of(test: &'static str, count: u64) -> Self {
         let number = |name| std::env::var(name).ok().map(|value| value.parse::<u64>().expect(name));
         let count = number("TIDEGATE_SIM_SEEDS").unwrap_or(count);
-        let (selection, range) = match (number("TIDEGATE_SIM_SEED"), number("TIDEGATE_SIM_FROM")) {
-            (Some(seed), _) => (Selection::Replay, seed..seed + 1),
-            (None, Some(first)) => (Selection::Range, first..first + count),
-            (None, None) => (Selection::Fixed, 0..count),
-        };
-        let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-        let list = folders.find_map(|one| std::fs::read_to_string(one.join(KNOWN_FAILURES)).ok());
-        Self::new(test, selection, range, &list.expect(KNOWN_FAILURES))
+        match (number("TIDEGATE_SIM_SEED"), number("TIDEGATE_SIM_FROM")) {
+            (Some(seed), _) => Self::new(test, Selection::Replay, seed..seed + 1),
+            (None, Some(first)) => Self::new(test, Selection::Range, first..first + count),
+            (None, None) => Self::new(test, Selection::Fixed, 0..count),
+        }
     }
 
-    fn new(test: &'static str, selection: Selection, range: Range<u64>, list: &str) -> Self {
-        assert!(TESTS.contains(&test), "{test} is none of {TESTS:?}");
-        let mut known = listed_seeds(list, test);
-        known.retain(|seed| match selection {
-            Selection::Fixed => true,
-            Selection::Range => range.contains(seed),
-            Selection::Replay => false,
-        });
-        Self { test, selection, range, known }
+    pub(super) const fn new(test: &'static str, selection: Selection, range: Range<u64>) -> Self {
+        Self { test, selection, range }
     }
 
-    /// Without the listed seeds that lie outside of it.
     pub(super) fn range(&self) -> Range<u64> {
         self.range.clone()
     }
 
     pub(super) fn play<T: Send>(&self, play: fn(u64) -> T) -> BTreeMap<u64, T> {
-        play_on_all_cores(self.range().chain(self.known.iter().copied()), play)
+        play_on_all_cores(self.range(), play)
     }
 
-    /// The search reads the lines "to replay", and plays them with the last release.
+    /// The commands that replay the first ten of these seeds, each on a new line.
+    pub(super) fn replays(&self, failed: impl IntoIterator<Item = u64>) -> String {
+        let command =
+            |seed| format!("\nto replay: TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 {}", self.test);
+        failed.into_iter().take(10).map(command).collect::<Vec<_>>().concat()
+    }
+
+    /// Judges an invariant.
     #[track_caller]
-    pub(super) fn assert_no_new_failure(&self, failed: &BTreeSet<u64>) {
-        println!("{} seeds fail: {failed:?}", failed.len());
-        for seed in failed - &self.known {
-            println!("to replay: TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 {}", self.test);
-        }
-        if let Some(objection) = self.objection(failed) {
-            panic!("{objection}");
-        }
+    pub(super) fn assert_none_fails(&self, failed: &BTreeSet<u64>) {
+        let replays = self.replays(failed.iter().copied());
+        assert!(failed.is_empty(), "these seeds fail: {failed:?}{replays}");
     }
 
-    fn objection(&self, failed: &BTreeSet<u64>) -> Option<String> {
-        (*failed != self.known).then(|| {
-            format!(
-                "these seeds fail: {:?}; these pass, and have to leave {KNOWN_FAILURES}: {:?}",
-                failed - &self.known,
-                &self.known - failed
-            )
-        })
+    /// Judges the share of seeds that do `what`. `measured`: how many of the [`MEASURED_SEEDS`]
+    /// did.
+    #[track_caller]
+    pub(super) fn assert_share_has_not_grown(
+        &self,
+        what: &str,
+        failed: &BTreeSet<u64>,
+        measured: u32,
+    ) {
+        let Self { test, range, .. } = self;
+        let allowed = self.failures_allowed(measured);
+        let result =
+            format!("{test}: {} of the seeds {range:?} {what}, {allowed} may", failed.len());
+        report(&result);
+        println!("{failed:?}{}", self.replays(failed.iter().copied()));
+        assert!(failed.len() <= allowed, "{result}");
     }
+
+    /// The most seeds that chance lets fail, if `measured` of the [`MEASURED_SEEDS`] have failed.
+    ///
+    /// The measurement was subject to chance, too, so the count has a beta-binomial distribution
+    /// (with Jeffreys' prior). A normal distribution would be too narrow for rare failures.
+    pub(super) fn failures_allowed(&self, measured: u32) -> usize {
+        if self.selection == Selection::Replay {
+            return 0;
+        }
+        let count = self.range().count();
+        let failed = f64::from(measured) + 0.5;
+        let passed = f64::from(MEASURED_SEEDS - measured) + 0.5;
+        let log_passes = |seed| ((passed + seed as f64) / (failed + passed + seed as f64)).ln();
+        let mut log_of_exactly: f64 = (0..count).map(log_passes).sum();
+        let mut of_more = 1.0;
+        for allowed in 0..count {
+            of_more -= log_of_exactly.exp();
+            if of_more < FALSE_ALARMS {
+                return allowed;
+            }
+            let others = (count - allowed) as f64;
+            let ways = others / (allowed + 1) as f64;
+            log_of_exactly += (ways * (failed + allowed as f64) / (passed + others - 1.0)).ln();
+        }
+        count
+    }
+}
+
+/// Plays the scenario of a known cause with several seeds, and asserts that its mean harm has not
+/// grown beyond the `measured` one. The allowance is what chance explains, or a quarter if that is
+/// more. Whoever mends the cause makes its scenario a test without an allowance.
+#[track_caller]
+pub(super) fn assert_known_cause(cause: &str, measured: f64, harm: impl Fn(u64) -> f64) {
+    let first = seeds(CAUSE_PLAYS).start;
+    let harms: Vec<_> = (first..first + CAUSE_PLAYS).map(harm).collect();
+    let allowed = harm_allowed(measured, &harms);
+    let found = mean(&harms);
+    report(&format!("known cause: {cause}: {found:.1}, measured {measured}, allowed {allowed:.1}"));
+    assert!(found <= allowed, "{cause}: {harms:.1?} from seed {first} on");
+}
+
+fn harm_allowed(measured: f64, harms: &[f64]) -> f64 {
+    // The measured mean may be as far off as this one.
+    let by_chance = DEVIATIONS * deviation(harms) * (2.0 / harms.len() as f64).sqrt();
+    measured + by_chance.max(measured / 4.0)
+}
+
+pub(super) fn mean(values: &[f64]) -> f64 {
+    values.iter().sum::<f64>() / values.len() as f64
+}
+
+/// The standard deviation of a sample.
+pub(super) fn deviation(values: &[f64]) -> f64 {
+    let mean = mean(values);
+    let squares: f64 = values.iter().map(|value| (value - mean).powi(2)).sum();
+    (squares / (values.len().max(2) - 1) as f64).sqrt()
+}
+
+/// Prints a result even if the test passes, which `println!` would not.
+pub(super) fn report(text: &str) {
+    writeln!(std::io::stdout().lock(), "\n{text}").unwrap();
 }
 
 pub(super) fn play_on_all_cores<T: Send>(
@@ -123,57 +182,38 @@ pub(super) fn play_on_all_cores<T: Send>(
     results.into_inner().unwrap()
 }
 
-fn listed_seeds(list: &str, test: &str) -> BTreeSet<u64> {
-    let mut seeds = BTreeSet::new();
-    let mut current = None;
-    for line in list.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#')) {
-        if let Some((name, cause)) = line.split_once(':') {
-            assert!(TESTS.contains(&name), "{KNOWN_FAILURES}: {name} is none of {TESTS:?}");
-            assert!(!cause.trim().is_empty(), "{KNOWN_FAILURES}: {name} has no cause");
-            current = Some(name);
-            continue;
-        }
-        for word in line.split_whitespace() {
-            let (Some(name), Ok(seed)) = (current, word.parse()) else {
-                panic!("{KNOWN_FAILURES}: {word} is not a seed below a cause");
-            };
-            if name == test {
-                seeds.insert(seed);
-            }
-        }
-    }
-    seeds
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn seeds(selection: Selection, range: Range<u64>) -> Seeds {
-        let list = "# A remark: none.\nno_conduct: one\n1 70\n\nno_promise: another\n80\n";
-        Seeds::new("no_conduct", selection, range, list)
+    fn fresh(count: u64) -> Seeds {
+        Seeds::new("a_test", Selection::Range, 50..50 + count)
+    }
+
+    /// The expected values are from the closed form of the distribution.
+    #[test]
+    fn the_allowance_for_a_share_shrinks_with_the_number_of_seeds() {
+        let allowed =
+            |measured| [100, 1000, 5000].map(|count| fresh(count).failures_allowed(measured));
+        assert_eq!(allowed(0), [3, 10, 38]);
+        assert_eq!(allowed(30), [11, 63, 278]);
+        assert_eq!(allowed(300), [48, 375, 1790]);
     }
 
     #[test]
-    fn a_listed_seed_is_played_and_has_to_fail_and_no_other_may() {
-        let seeds = seeds(Selection::Fixed, 0..3);
-        assert!(seeds.play(|_| ()).into_keys().eq([0, 1, 2, 70]));
-        assert_eq!(seeds.objection(&[1, 70].into()), None);
-        assert!(seeds.objection(&[1].into()).unwrap().ends_with(".txt: {70}"));
-        assert!(seeds.objection(&[1, 2, 70].into()).unwrap().contains("fail: {2}"));
+    #[should_panic = "to replay: TIDEGATE_SIM_SEED=70 scripts/sim.sh 1 a_test"]
+    fn an_invariant_has_no_allowance() {
+        fresh(5000).assert_none_fails(&[70].into());
     }
 
     #[test]
-    fn a_range_has_no_allowance_however_long_it_is() {
-        let seeds = seeds(Selection::Range, 50..2050);
-        assert!(seeds.play(|_| ()).into_keys().eq(50..2050));
-        assert_eq!(seeds.objection(&[70].into()), None);
-        assert!(seeds.objection(&[70, 80].into()).unwrap().contains("fail: {80}"));
-        assert!(seeds.objection(&[71].into()).is_some(), "as many as are listed, but others");
+    fn a_replayed_seed_has_to_pass_whatever_the_share_is() {
+        assert_eq!(Seeds::new("a_test", Selection::Replay, 70..71).failures_allowed(300), 0);
     }
 
     #[test]
-    fn a_replayed_seed_has_to_pass_even_if_it_is_listed() {
-        assert!(seeds(Selection::Replay, 70..71).objection(&[70].into()).is_some());
+    fn a_known_cause_may_vary_as_its_plays_do_or_by_a_quarter() {
+        assert_eq!(format!("{:.1}", harm_allowed(10.0, &[20.0; 10])), "12.5");
+        assert_eq!(format!("{:.1}", harm_allowed(10.0, &[8.0, 12.0].repeat(5))), "13.3");
     }
 }

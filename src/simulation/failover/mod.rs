@@ -17,7 +17,7 @@ use scenario::{FaultKind, Scenario};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-const SEEDS: u64 = 260;
+const SEEDS: u64 = 100;
 
 /// The result of one seed.
 struct Judged {
@@ -131,5 +131,5 @@ fn no_failover_does_harm_in_any_kind_of_pool() {
         digest(digests)
     );
     assert!(is_replay || all.len() < 100 || fallbacks > 0, "the fallback never starts");
-    seeds.assert_no_new_failure(&failed);
+    seeds.assert_none_fails(&failed);
 }

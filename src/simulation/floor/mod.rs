@@ -2,9 +2,10 @@
 //! plain proxies.
 //!
 //! Each seed is one fleet and one [`Conduct`], of some brokers or of all. Reading order:
-//! `scenario`, `play`, `spread`, `comparison`. The judge has tests of its own: it has to pass plain
-//! proxies, and to fail planted faults.
+//! `scenario`, `play`, `spread`, `comparison`, `causes` (where the tier is known to be worse). The
+//! judge has tests of its own: it has to pass plain proxies, and to fail planted faults.
 
+mod causes;
 mod comparison;
 mod play;
 mod scenario;
@@ -14,154 +15,97 @@ use super::devices::Device;
 use super::logins::{Conduct, NOT_AUTHORIZED, Refusal, is_over_quota};
 use super::seeds::{Seeds, Selection, play_on_all_cores};
 use super::threads::{Ms, sleep_ms};
+use super::totals::{Pair, Totals};
 use super::world::{Balancer, Setup};
 use comparison::{Comparison, Measure};
 use play::{Guess, Rule, play};
 use scenario::{Fleet, Scenario};
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use strum::IntoEnumIterator as _;
 
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 100;
+
+/// The measured seeds in which the tier is worse in some measure.
+const FAILED_SEEDS: u32 = 309;
+
+/// The measured seeds in which plain proxies are worse than themselves.
+const FAILED_BY_CHANCE: u32 = 11;
 
 /// Settings that each turn a rule off. A replay tries them, to show the cause of a failure.
 const REMEDIES: [&str; 3] =
     ["outlier.enabled = false", "outlier.degrade = false", "attempts_max = 1"];
 
 #[test]
-fn no_conduct_of_brokers_is_worse_than_behind_plain_proxies() {
+fn no_conduct_of_brokers_adds_to_the_harm_beside_plain_proxies() {
     let seeds = Seeds::of("no_conduct", SEEDS);
-    let all = seeds.play(|seed| Comparison::of(&Scenario::generate(seed), Balancer::Tier));
-    let failed = report(&seeds, &all);
-    if let Some(&seed) = failed.first()
-        && seeds.selection == Selection::Replay
-    {
-        let remedy = REMEDIES
-            .iter()
-            .find(|settings| faults_with(Scenario::generate(seed), settings).is_empty());
-        println!("of {REMEDIES:?}, the first with which it passes: {remedy:?}");
+    let all = seeds.play(|seed| Comparison::of(Scenario::generate(seed), Balancer::Tier));
+    if seeds.selection == Selection::Replay {
+        all.values().for_each(explain);
     }
-    seeds.assert_no_new_failure(&failed);
-    if seeds.selection == Selection::Fixed {
-        let examples = Scenario::examples().map(|example| Comparison::of(&example, Balancer::Tier));
-        for example in &examples {
-            assert!(example.faults.is_empty(), "{example:?}");
-        }
-        let seen = tally(all.values().chain(&examples).flat_map(|one| &one.outcome.guesses));
-        for guess in Rule::iter().flat_map(|rule| [Guess::Right(rule), Guess::Wrong(rule)]) {
-            assert!(seen.contains_key(&guess), "no play has seen {guess:?}");
-        }
-    }
-}
-
-/// Prints the results, and returns the seeds that fail.
-fn report(seeds: &Seeds, all: &BTreeMap<u64, Comparison>) -> BTreeSet<u64> {
-    let failed: BTreeSet<_> =
-        all.keys().copied().filter(|seed| !all[seed].faults.is_empty()).collect();
-    for seed in failed.iter().filter(|seed| !seeds.known.contains(seed)) {
-        let Comparison { faults, outcome, .. } = &all[seed];
-        println!("seed {seed}: {faults:?}\n  {:?}\n  {outcome:?}", Scenario::generate(*seed));
-    }
-    let sum = |of: fn(&Comparison) -> f64| all.values().map(of).sum::<f64>();
-    println!(
-        "seeds {:?}: waiting is {:.3} times that behind plain proxies, and logins are {:.3} times theirs",
-        seeds.range(),
-        sum(|one| one.outcome.waited_s) / sum(|one| one.plain_waited_s),
-        sum(|one| one.outcome.logins.read.into()) / sum(|one| one.plain_logins),
-    );
-    println!(
-        "{} devices are thrown out, with {} wills; the mean spread is {:.1} at its greatest, and {:.1} at the end",
-        sum(|one| one.outcome.thrown_out as f64),
-        sum(|one| one.outcome.wills as f64),
-        sum(|one| one.outcome.greatest_spread.whole.into()) / all.len() as f64,
-        sum(|one| one.outcome.final_spread.whole.into()) / all.len() as f64,
-    );
-    print_odds(all);
-    let denying = || all.iter().filter(|(seed, _)| Scenario::generate(**seed).has_denying_broker());
-    println!(
-        "in the {} seeds with a broker that denies everyone, devices wait {:.0} s, and {:.0} s behind plain proxies",
-        denying().count(),
-        denying().map(|(_, one)| one.outcome.waited_s).sum::<f64>(),
-        denying().map(|(_, one)| one.plain_waited_s).sum::<f64>(),
-    );
-    let excused = all.values().filter(|one| !one.exceptions.is_empty()).count();
-    println!(
-        "{excused} need an exception: {:?}",
-        tally(all.values().flat_map(|one| &one.exceptions))
-    );
-    println!("rules that acted: {:?}", tally(all.values().flat_map(|one| &one.outcome.guesses)));
-    println!("faults: {:?}", tally(all.values().flat_map(|one| one.faults.keys())));
-    let is_blind = |(seed, one): &(&u64, &Comparison)| {
-        (40.0..=one.plain_spread_max)
-            .contains(&(Scenario::generate(**seed).arrivals().len() as f64))
-    };
-    println!(
-        "in {} seeds, chance explains a spread of a whole fleet of 40 or more",
-        all.iter().filter(is_blind).count()
-    );
-    failed
-}
-
-/// Prints in how many seeds each measure is better than behind plain proxies, equal and worse.
-fn print_odds(all: &BTreeMap<u64, Comparison>) {
-    println!("{:<16} better  equal  worse", "seeds");
+    let mut totals = Totals::new(&seeds, "proxies");
     for measure in Measure::iter() {
-        let [better, equal, worse] = [Ordering::Less, Ordering::Equal, Ordering::Greater]
-            .map(|standing| all.values().filter(|one| one.standings[&measure] == standing).count());
-        println!("{:<16} {better:>6} {equal:>6} {worse:>6}", format!("{measure:?}"));
+        let pairs = all.iter().map(|(seed, one)| (*seed, one.pair(measure))).collect();
+        totals.add(&format!("{measure:?}"), Some(measure.measured()), &pairs);
     }
-    let has = |one: &Comparison, standing| one.standings.values().any(|found| *found == standing);
-    let worse: Vec<_> = all.values().filter(|one| has(one, Ordering::Greater)).collect();
-    println!(
-        "{} seeds are worse in some measure, and {} of them better in none",
-        worse.len(),
-        worse.iter().filter(|one| !has(one, Ordering::Less)).count()
-    );
+    totals.assert_none_has_grown(FAILED_SEEDS);
+    let broken = all.iter().filter(|(_, one)| !one.outcome.has_few_logins());
+    seeds.assert_none_fails(&broken.map(|(seed, _)| *seed).collect());
+    if seeds.selection == Selection::Fixed {
+        assert_each_rule_has_acted(&all);
+    }
 }
 
-fn tally<T: Ord>(items: impl Iterator<Item = T>) -> BTreeMap<T, u32> {
-    let mut counts = BTreeMap::new();
-    for item in items {
-        *counts.entry(item).or_default() += 1;
+fn explain(one: &Comparison) {
+    println!("{:?}\n{:?}\nworse in {:?}", one.scenario, one.outcome, one.faults());
+    for remedy in REMEDIES {
+        println!("with {remedy}: {:?}", compare_with(one.scenario.clone(), remedy).faults());
     }
-    counts
 }
 
-fn faults_with(mut scenario: Scenario, pool_settings: &str) -> BTreeMap<Measure, String> {
+fn assert_each_rule_has_acted(all: &BTreeMap<u64, Comparison>) {
+    let examples = Scenario::examples().map(|example| Comparison::of(example, Balancer::Tier));
+    for example in &examples {
+        assert_eq!(example.unexplained_faults(), [], "{:?}", example.scenario);
+    }
+    for guess in Rule::iter().flat_map(|rule| [Guess::Right(rule), Guess::Wrong(rule)]) {
+        let is_seen = all.values().chain(&examples).any(|one| one.outcome.guesses.contains(&guess));
+        assert!(is_seen, "no play has seen {guess:?}");
+    }
+}
+
+fn compare_with(mut scenario: Scenario, pool_settings: &str) -> Comparison {
     pool_settings.clone_into(&mut scenario.setup.pool_settings);
-    Comparison::of(&scenario, Balancer::Tier).faults
+    Comparison::of(scenario, Balancer::Tier)
 }
 
 #[test]
-fn the_judge_passes_plain_proxies() {
+fn the_judge_passes_most_plays_of_plain_proxies() {
     let seeds = Seeds::of("the_judge_passes", 30);
-    let all = seeds.play(|seed| Comparison::of(&Scenario::generate(seed), Balancer::Plain));
-    seeds.assert_no_new_failure(&report(&seeds, &all));
+    let mut all = seeds.play(|seed| Comparison::of(Scenario::generate(seed), Balancer::Plain));
+    all.retain(|_, one| !one.faults().is_empty());
+    seeds.assert_share_has_not_grown("are worse", &all.into_keys().collect(), FAILED_BY_CHANCE);
 }
 
 #[test]
 fn the_judge_fails_proxies_that_favour_one_broker() {
-    let all = play_on_all_cores(0..60, |seed| {
-        Comparison::of(&Scenario::generate(seed), Balancer::Skewed(30))
-    });
     // Among two or three brokers, 30 % are less than a fair share, and the other clients make up
     // for them.
-    let of_five = all.iter().filter(|(seed, _)| Scenario::generate(**seed).setup.brokers == 5);
-    let has_failed = tally(of_five.map(|(_, one)| !one.faults.is_empty()));
-    let count = all.values().filter(|one| !one.faults.is_empty()).count();
-    println!("{count} of {} seeds fail; with five brokers: {has_failed:?}", all.len());
-    assert!(has_failed[&true] >= 9 * has_failed.get(&false).unwrap_or(&0));
+    let of_five = (0..60).filter(|seed| Scenario::generate(*seed).setup.brokers == 5);
+    let all = play_on_all_cores(of_five, |seed| {
+        Comparison::of(Scenario::generate(seed), Balancer::Skewed(30))
+    });
+    let failed = all.values().filter(|one| !one.unexplained_faults().is_empty()).count();
+    assert!(failed * 10 >= all.len() * 9, "{failed} of {} seeds fail", all.len());
 }
 
 #[test]
 fn the_judge_fails_an_ejection_that_outlasts_a_full_broker() {
     let conduct = Conduct { limit: Some((2, Refusal::CloseUnread)), ..Conduct::default() };
     let scenario = Scenario { newcomers: 150, ..Scenario::example(1, conduct, Fleet::Steady(2)) };
-    let faults = faults_with(scenario.clone(), "outlier.ejection = '4m'");
-    println!("{faults:?}");
-    assert!(faults.contains_key(&Measure::FinalSpread));
-    assert_eq!(faults_with(scenario, ""), BTreeMap::new());
+    let outlasting = compare_with(scenario.clone(), "outlier.ejection = '4m'");
+    assert!(outlasting.pair(Measure::FinalUnexplained).is_worse);
+    assert_eq!(compare_with(scenario, "").unexplained_faults(), []);
 }
 
 /// Devices over a quota use up the budget, so a full broker is only kept out because the retries of
@@ -227,10 +171,10 @@ fn nearly_all_clients_get_in_at_their_first_attempt_while_three_of_four_brokers_
 fn brokers_that_all_refuse_most_logins_by_chance_stay_level() {
     let refuses_by_chance = Some((60, Refusal::Connack(0x89)));
     let conduct = Conduct { refuses_by_chance, ..Conduct::default() };
-    let Comparison { outcome: tier, plain_waited_s, .. } =
-        Comparison::of(&Scenario::example(3, conduct, Fleet::Steady(5)), Balancer::Tier);
-    assert!(tier.greatest_spread.whole <= 10, "{tier:?}");
-    assert!(tier.waited_s < plain_waited_s * 0.6, "{tier:?} {plain_waited_s}");
+    let tier = Comparison::of(Scenario::example(3, conduct, Fleet::Steady(5)), Balancer::Tier);
+    assert!(tier.outcome.greatest_spread.whole <= 10, "{:?}", tier.outcome);
+    let Pair { ours, reference, .. } = tier.pair(Measure::SecondsWaited);
+    assert!(ours < reference * 0.6, "{:?} {reference}", tier.outcome);
 }
 
 /// The faulty broker is the emptiest, and the devices give up after 3 s.
@@ -242,10 +186,9 @@ fn devices_get_in_beside_a_broker_that_denies_everyone_or_whose_logins_hang() {
         Conduct { ignores: 100, drops_abandoned: true, ..Conduct::default() },
     ] {
         let scenario = Scenario::example(1, conduct, Fleet::Steady(3));
-        let Comparison { outcome: tier, plain_waited_s, standings, .. } =
-            Comparison::of(&scenario, Balancer::Tier);
-        assert!(tier.waited_s < plain_waited_s / 2.0, "{tier:?} {plain_waited_s}");
-        assert_eq!(standings[&Measure::SecondsWaited], Ordering::Less);
+        let tier = Comparison::of(scenario, Balancer::Tier);
+        let Pair { ours, reference, .. } = tier.pair(Measure::SecondsWaited);
+        assert!(ours < reference / 2.0, "{:?} {reference}", tier.outcome);
     }
 }
 

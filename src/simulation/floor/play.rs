@@ -62,7 +62,6 @@ pub(super) struct Outcome {
     pub(super) thrown_out: usize,
     pub(super) wills: usize,
     pub(super) logins: LoginCounts,
-    pub(super) has_seen_silence: bool,
     pub(super) guesses: BTreeSet<Guess>,
     /// At any time before the newcomers, just before them, and after them.
     pub(super) greatest_spread: Spread,
@@ -70,6 +69,14 @@ pub(super) struct Outcome {
     pub(super) final_spread: Spread,
     /// The connections of each broker at the end.
     pub(super) counts: Vec<usize>,
+}
+
+impl Outcome {
+    /// The invariant of each play: an attempt has a second login only after a refusal, and no
+    /// third.
+    pub(super) fn has_few_logins(&self) -> bool {
+        self.logins.read <= self.attempts + self.attempts.min(self.logins.refused)
+    }
 }
 
 /// `stream` chooses all that is left to chance.
@@ -124,10 +131,15 @@ impl Play {
             self.sample().await;
             self.outcome.out = self.world.away.load(Relaxed);
             self.outcome.waited_s += self.outcome.out as f64 * f64::from(SAMPLE_INTERVAL) / 1000.0;
-            self.outcome.lasting_spread = self.spread(Ms::MAX);
-            self.outcome.greatest_spread =
-                self.outcome.greatest_spread.max(self.outcome.lasting_spread);
+            // A spread takes long to explain, and no part of it is greater than the whole.
+            let counts = || self.outcome.counts.iter().map(|count| i32::try_from(*count).unwrap());
+            let whole = counts().max().unwrap() - counts().min().unwrap();
+            if whole > self.outcome.greatest_spread.unexplained {
+                self.outcome.greatest_spread =
+                    self.outcome.greatest_spread.max(self.spread(Ms::MAX));
+            }
         }
+        self.outcome.lasting_spread = self.spread(Ms::MAX);
         self.outcome.attempts = self.world.attempts.load(Relaxed);
         self.outcome.logins = self.world.brokers.lock().logins;
 
@@ -143,6 +155,7 @@ impl Play {
         self.outcome.out = self.outcome.out.max(self.world.away.load(Relaxed));
         self.outcome.final_spread = self.spread(newcomers_at);
         self.count_ends();
+        self.record_guesses();
         self.outcome
     }
 
@@ -152,6 +165,18 @@ impl Play {
             self.outcome.thrown_out += usize::from(brokers.thrown_out_by(link).is_some());
             self.outcome.wills += usize::from(link.will_at.is_some());
         }
+    }
+
+    /// Records the rules that show only in the brokers' counts.
+    fn record_guesses(&mut self) {
+        let Outcome { logins, attempts, .. } = self.outcome;
+        let has_healthy_broker = self.scenario.faulty < self.scenario.setup.brokers;
+        let guesses = [
+            (logins.read > attempts).then(|| Guess::of(Rule::Retry, has_healthy_broker)),
+            (logins.dropped > 0).then_some(Guess::Right(Rule::Departure)),
+            (logins.accepted_late > 0).then_some(Guess::Wrong(Rule::Departure)),
+        ];
+        self.outcome.guesses.extend(guesses.into_iter().flatten());
     }
 
     /// `arrivals` count from now.
@@ -220,7 +245,6 @@ impl Play {
                 handicaps[broker].extend(handicap.map(|one| {
                     if healthy[broker] { Handicap::Misjudged(process.number) } else { one }
                 }));
-                self.outcome.has_seen_silence |= rule == Rule::Silence;
             }
             if !pool.allows_retry() {
                 guesses.insert(Guess::of(Rule::RetryBudget, !healthy.contains(&true)));

@@ -116,19 +116,12 @@ impl Scenario {
                 expired: [0, 0, 2, 20][rng.usize(..4)],
             },
         };
-        // Drawn last, so that the seeds in `known_failures.txt` keep the rest of their scenarios.
         if let Some((_, refusal)) = &mut scenario.conduct.refuses_devices
             && rng.u8(..4) == 0
         {
             *refusal = Refusal::Connack(NOT_AUTHORIZED);
         }
         scenario
-    }
-
-    /// Whether some brokers deny every login, while the others work.
-    pub(super) fn has_denying_broker(&self) -> bool {
-        self.conduct.refuses_devices == Some((100, Refusal::Connack(NOT_AUTHORIZED)))
-            && self.faulty < self.setup.brokers
     }
 
     /// A device of the fleet. It is the same in each play.
@@ -162,13 +155,19 @@ impl Scenario {
     }
 
     /// Rare states, in which the gate's few seeds would leave a rule unseen.
-    pub(super) fn examples() -> [Self; 4] {
+    pub(super) fn examples() -> [Self; 6] {
         let none = Conduct::default;
+        let quota = Conduct { refuses_devices: Some((66, Refusal::Connack(0x97))), ..none() };
         [
             Self::example(3, Conduct { ignores: 70, ..none() }, Fleet::Quiet(8, 4000)),
             Self::example(1, Conduct { login: 1200, ..none() }, Fleet::Steady(6)),
             Self::example(3, Conduct { queue: Some((600, 5)), ..none() }, Fleet::Burst(80, 0)),
             Self::example(3, Conduct { login: 9000, ..none() }, Fleet::Burst(40, 0)),
+            Self::example(3, quota.clone(), Fleet::Steady(3)),
+            Self {
+                setup: Setup { back_off: BACK_OFF, ..Setup::new(0, 3, 5) },
+                ..Self::example(4, quota, Fleet::Steady(10))
+            },
         ]
     }
 

@@ -1,8 +1,8 @@
-//! How uneven the brokers are, and how much of that the exceptions of docs/limitations.md explain.
+//! How uneven the brokers are, and how much of that their faults explain.
 //!
-//! Each two brokers are compared. An exception explains only the lead that one has gained while the
-//! other refused clients, was silent or was slow. All other connections have to be level, so no
-//! excuse grows with the fleet by itself.
+//! Each two brokers are compared. A fault explains only the lead that one has gained while the
+//! other refused clients, was silent or was slow. The rest is a measure of its own, because a flaw
+//! of the balancing would vanish in the whole spread.
 
 use crate::simulation::brokers::Link;
 use crate::simulation::threads::Ms;
@@ -56,8 +56,28 @@ pub(super) struct Handicaps {
     misjudged_from: BTreeMap<usize, usize>,
     /// The brokers that have been slow. They catch up slowly, on purpose.
     slow: BTreeSet<usize>,
-    /// By the time of a sample.
-    samples: BTreeMap<Ms, Vec<BTreeSet<Handicap>>>,
+    /// In the order of time.
+    samples: Vec<Sample>,
+}
+
+struct Sample {
+    at: Ms,
+    by_broker: Vec<Vec<Handicap>>,
+}
+
+/// An open connection, with the samples around its start and around its login.
+struct Sampled<'a> {
+    link: &'a Link,
+    began: &'a [Sample],
+    accepted: &'a [Sample],
+}
+
+/// A handicap that `behind` had in one of these samples, and `ahead` had not.
+fn between(samples: &[Sample], ahead: usize, behind: usize) -> Option<Handicap> {
+    let only_behind = |Sample { by_broker, .. }: &Sample| {
+        by_broker[behind].iter().copied().find(|one| !by_broker[ahead].contains(one))
+    };
+    samples.iter().filter_map(only_behind).min()
 }
 
 impl Handicaps {
@@ -78,26 +98,32 @@ impl Handicaps {
                 self.slow.insert(broker);
             }
         }
-        self.samples.insert(now, by_broker);
+        self.samples.push(Sample {
+            at: now,
+            by_broker: by_broker.into_iter().map(Vec::from_iter).collect(),
+        });
     }
 
     /// The samples just before and after a moment. A burst can fall between two.
-    fn around(&self, at: Ms) -> impl Iterator<Item = &Vec<BTreeSet<Handicap>>> {
-        let before = self.samples.range(..at).next_back();
-        before.into_iter().chain(self.samples.range(at..).next()).map(|(_, sample)| sample)
-    }
-
-    /// A handicap that `behind` had at this moment, and `ahead` had not.
-    fn between(&self, ahead: usize, behind: usize, at: Ms) -> Option<Handicap> {
-        self.around(at).flat_map(|sample| sample[behind].difference(&sample[ahead])).min().copied()
+    fn around(&self, at: Ms) -> &[Sample] {
+        let after = self.samples.partition_point(|sample| sample.at < at);
+        &self.samples[after.saturating_sub(1)..self.samples.len().min(after + 1)]
     }
 
     /// `open`: all open connections, in the order in which they began. Those that began from
     /// `newcomers_at` on should have gone to the brokers that were behind.
     pub(super) fn spread(&self, open: &[Link], newcomers_at: Ms) -> Spread {
-        let free = open.iter().filter(|link| {
-            link.began_at >= newcomers_at
-                && self.around(link.began_at).flatten().all(BTreeSet::is_empty)
+        let open: Vec<_> = open
+            .iter()
+            .map(|link| Sampled {
+                link,
+                began: self.around(link.began_at),
+                accepted: self.around(link.accepted_at),
+            })
+            .collect();
+        let free = open.iter().filter(|one| {
+            one.link.began_at >= newcomers_at
+                && one.began.iter().flat_map(|sample| &sample.by_broker).all(Vec::is_empty)
         });
         // All but one of the brokers may be behind.
         let made_up = free.count() / (self.brokers - 1);
@@ -106,14 +132,14 @@ impl Handicaps {
         pairs
             .filter(|(ahead, behind)| ahead != behind)
             .map(|(ahead, behind)| {
-                self.lead(open, ahead, behind, newcomers_at, made_up.try_into().unwrap())
+                self.lead(&open, ahead, behind, newcomers_at, made_up.try_into().unwrap())
             })
             .fold(Spread::default(), Spread::max)
     }
 
     fn lead(
         &self,
-        open: &[Link],
+        open: &[Sampled<'_>],
         ahead: usize,
         behind: usize,
         newcomers_at: Ms,
@@ -124,13 +150,15 @@ impl Handicaps {
         let mut earned = 0;
         let mut misjudged = 0;
         let mut before_filling = 0;
-        for link in open.iter().filter(|link| [ahead, behind].contains(&link.broker)) {
+        for Sampled { link, began, accepted } in open {
+            if link.broker != ahead && link.broker != behind {
+                continue;
+            }
             let step = if link.broker == ahead { 1 } else { -1 };
             whole += step;
             // A broker can become full while a client waits for it.
-            let handicap = self.between(ahead, behind, link.began_at).or_else(|| {
-                self.between(ahead, behind, link.accepted_at)
-                    .filter(|one| *one == Handicap::Refuses)
+            let handicap = between(began, ahead, behind).or_else(|| {
+                between(accepted, ahead, behind).filter(|one| *one == Handicap::Refuses)
             });
             match handicap {
                 Some(Handicap::Misjudged(_)) => misjudged += step,

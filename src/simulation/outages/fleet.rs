@@ -4,6 +4,7 @@ use crate::simulation::brokers::LinkEnd;
 use crate::simulation::devices::{Device, Publishing};
 use crate::simulation::threads::{Ms, now_ms, sleep_ms};
 use crate::simulation::world::World;
+use fastrand::Rng;
 use futures_util::future::join_all;
 use std::sync::Arc;
 
@@ -15,13 +16,28 @@ pub(super) enum ClientKind {
     Login,
     /// Publishes and closes, one to five times at the same instance.
     Sensor,
+    /// A sensor that takes any instance each time, as behind DNS round-robin.
+    RoamingSensor,
+    /// A sensor that closes only after a moment, and so looks like a device that gives up.
+    LingeringSensor,
     /// Has a will, publishes behind its CONNECT, gives up after some seconds, and tries again under
     /// the same id: half of these devices at the same instance, and half at any.
     Impatient,
 }
 
 impl ClientKind {
-    pub(super) const ALL: [Self; 4] = [Self::Stranger, Self::Login, Self::Sensor, Self::Impatient];
+    pub(super) const ALL: [Self; 6] = [
+        Self::Stranger,
+        Self::Login,
+        Self::Sensor,
+        Self::RoamingSensor,
+        Self::LingeringSensor,
+        Self::Impatient,
+    ];
+
+    const fn is_sensor(self) -> bool {
+        matches!(self, Self::Sensor | Self::RoamingSensor | Self::LingeringSensor)
+    }
 }
 
 /// A device. Its number is its position in the fleet.
@@ -37,17 +53,20 @@ pub(super) const fn sensor(id: u32) -> Device {
     Device { publishing, gives_up, absence: None, ..Device::plain(id) }
 }
 
-fn device(kind: ClientKind, id: u32, instance: usize) -> Device {
+fn device(kind: ClientKind, id: u32, instance: usize, rng: &mut Rng) -> Device {
     match kind {
         ClientKind::Stranger => Device { expires_at: 0, absence: None, ..Device::plain(id) },
         ClientKind::Login => Device { absence: None, ..Device::plain(id) },
-        ClientKind::Sensor => sensor(id),
+        ClientKind::Sensor | ClientKind::RoamingSensor => sensor(id),
+        ClientKind::LingeringSensor => {
+            Device { publishing: Publishing::Ahead, patience: Some(400), ..sensor(id) }
+        }
         ClientKind::Impatient => Device {
             publishing: Publishing::Ahead,
-            patience: fastrand::choice([3000, 5000, 5000, 10_000]),
+            patience: rng.choice([3000, 5000, 5000, 10_000]),
             back_off: Some(1000),
             absence: Some((1000, 1000)),
-            instance: fastrand::bool().then_some(instance),
+            instance: rng.bool().then_some(instance),
             ..Device::with_will(id)
         },
     }
@@ -61,19 +80,24 @@ pub(super) async fn send(
     until: Ms,
 ) -> Vec<Client> {
     let (mut at, mut clients) = (now_ms(), Vec::new());
+    // The balancer draws from the global generator, and the fleet has to be the same behind each.
+    let rng = &mut Rng::with_seed(!world.setup.seed);
     while at < until {
-        let kind = kinds[fastrand::usize(..kinds.len())];
-        let count = if kind == ClientKind::Sensor { fastrand::u32(1..=5) } else { 1 };
-        let period = [500, 1000, 2500][fastrand::usize(..3)];
+        let kind = kinds[rng.usize(..kinds.len())];
+        let count = if kind.is_sensor() { rng.u32(1..=5) } else { 1 };
+        let period = [500, 1000, 2500][rng.usize(..3)];
         clients.push(Client { kind, times: (0..count).map(|step| at + step * period).collect() });
-        at += fastrand::u32(1..2 * pace);
+        at += rng.u32(1..2 * pace);
     }
     let live = |(id, client): (u32, &Client)| {
-        let instance = fastrand::usize(..world.setup.instances);
-        let number = world.brokers.lock().add_device(device(client.kind, id, instance));
-        let times = client.times.clone();
+        let instance = rng.usize(..world.setup.instances);
+        let number = world.brokers.lock().add_device(device(client.kind, id, instance, rng));
+        let roams = client.kind == ClientKind::RoamingSensor;
+        let visit =
+            |at: &Ms| (*at, if roams { rng.usize(..world.setup.instances) } else { instance });
+        let visits: Vec<_> = client.times.iter().map(visit).collect();
         async move {
-            for at in times {
+            for (at, instance) in visits {
                 sleep_ms(at - now_ms()).await;
                 world.call_back(number, instance);
             }

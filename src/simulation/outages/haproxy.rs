@@ -1,23 +1,26 @@
-//! The reference: which clients HAProxy serves in a timeline.
+//! HAProxy's settings and health checks, and a model of which clients it serves in a timeline.
 //!
 //! It has `balance leastconn`, `timeout connect 2s`, `retries 3` and `option redispatch 1`. The
 //! model draws no lots. It considers every phase of the health checks and every choice between
 //! brokers, and so tells what is certain. `scripts/testbed.sh outages` compares it with the real
-//! HAProxy.
+//! HAProxy, and a test compares it with `plain`, which plays one of these ways.
 
 use super::timeline::{CALM, Port, PortState, Timeline};
 use crate::simulation::threads::Ms;
 use serde::Serialize;
 use std::ops::Range;
 
-const CONNECT_TIMEOUT: Ms = 2000;
-const RETRIES: u32 = 3;
+pub(in crate::simulation) const CONNECT_TIMEOUT: Ms = 2000;
+pub(in crate::simulation) const RETRIES: u32 = 3;
 
 /// The pause after a refused connect, which HAProxy calls turn-around.
-const TURN_AROUND: Ms = 1000;
+pub(in crate::simulation) const TURN_AROUND: Ms = 1000;
 
 /// The distance between the phases that are tried.
 const PHASE_STEP: usize = 10;
+
+/// The spans in which the health checks have a broker down.
+pub(in crate::simulation) type DownSpans = Vec<Range<Ms>>;
 
 /// The options of a `server` line, in HAProxy's words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -48,8 +51,14 @@ impl Check {
         }
     }
 
+    /// For each phase of the checks, when one of them begins before any fault.
+    pub(super) fn phases(self) -> impl ExactSizeIterator<Item = Ms> {
+        let nexts = (CALM..CALM + self.inter).step_by(PHASE_STEP);
+        nexts.map(move |next| next.checked_sub(self.inter).unwrap_or(next))
+    }
+
     /// The spans in which the broker is down, if a check begins at `first`.
-    fn down_spans(self, timeline: &Timeline, broker: usize, first: Ms) -> Vec<Range<Ms>> {
+    pub(super) fn down_spans(self, timeline: &Timeline, broker: usize, first: Ms) -> DownSpans {
         let mut spans = Vec::new();
         let mut down_since = None;
         let mut contrary_checks = 0;
@@ -103,18 +112,26 @@ pub(super) struct Delivery {
 
 pub(super) struct Haproxy<'a> {
     timeline: &'a Timeline,
-    /// By broker, and then by the phase of its checks.
-    down_spans: Vec<Vec<Vec<Range<Ms>>>>,
+    phases: usize,
+    /// By broker: the starts and the ends of its down spans in all phases, each sorted.
+    down_spans: Vec<(Vec<Ms>, Vec<Ms>)>,
 }
 
 impl<'a> Haproxy<'a> {
     pub(super) fn new(timeline: &'a Timeline, brokers: usize, check: Check) -> Self {
-        let phases = (CALM..CALM + check.inter).step_by(PHASE_STEP);
         let of_broker = |broker| {
-            let firsts = phases.clone().map(|next| next.checked_sub(check.inter).unwrap_or(next));
-            firsts.map(|first| check.down_spans(timeline, broker, first)).collect()
+            let spans = check.phases().flat_map(|first| check.down_spans(timeline, broker, first));
+            let (mut starts, mut ends): (Vec<_>, Vec<_>) =
+                spans.map(|span| (span.start, span.end)).unzip();
+            starts.sort_unstable();
+            ends.sort_unstable();
+            (starts, ends)
         };
-        Self { timeline, down_spans: (0..brokers).map(of_broker).collect() }
+        Self {
+            timeline,
+            phases: check.phases().len(),
+            down_spans: (0..brokers).map(of_broker).collect(),
+        }
     }
 
     /// The fate of a client that connects `at` this time. It makes no difference whether the client
@@ -130,11 +147,13 @@ impl<'a> Haproxy<'a> {
     }
 
     fn is_surely_up(&self, broker: usize, at: Ms) -> bool {
-        !self.is_down_by_phase(broker, at).any(|is_down| is_down)
+        self.phases_down(broker, at) == 0
     }
 
-    fn is_down_by_phase(&self, broker: usize, at: Ms) -> impl Iterator<Item = bool> {
-        self.down_spans[broker].iter().map(move |spans| spans.iter().any(|span| span.contains(&at)))
+    /// In how many phases of its checks the broker is down `at` this time.
+    fn phases_down(&self, broker: usize, at: Ms) -> usize {
+        let (starts, ends) = &self.down_spans[broker];
+        starts.partition_point(|start| *start <= at) - ends.partition_point(|end| *end <= at)
     }
 
     /// `failed`: the broker of the last attempt, which is only taken if no other one is up.
@@ -143,7 +162,7 @@ impl<'a> Haproxy<'a> {
         let surely_up: Vec<_> = brokers.clone().filter(|one| self.is_surely_up(*one, at)).collect();
         let has_other = surely_up.iter().any(|one| Some(*one) != failed);
         let choices = brokers
-            .filter(|one| !self.is_down_by_phase(*one, at).all(|is_down| is_down))
+            .filter(|one| self.phases_down(*one, at) < self.phases)
             .filter(|one| !has_other || Some(*one) != failed);
         let ways = choices.flat_map(|broker| self.connect(broker, at, retries));
         ways.chain(surely_up.is_empty().then_some(None)).collect()

@@ -1,4 +1,7 @@
 //! Compares what has become of each client with all that can become of it behind HAProxy.
+//!
+//! Only directed tests use this judge. In generated outages, any balancer that moves a connection
+//! in time sometimes moves it into the next fault, so only a copy of HAProxy would pass them all.
 
 use super::fleet::{Client, ClientKind};
 use super::haproxy::{Delivery, Haproxy};
@@ -58,7 +61,7 @@ impl Judge<'_> {
                 ClientKind::Login => {
                     self.judge_losses(Harm::LostLogin, times, joined, &mut outcome);
                 }
-                ClientKind::Sensor => {
+                ClientKind::Sensor | ClientKind::RoamingSensor | ClientKind::LingeringSensor => {
                     self.judge_losses(Harm::LostMessage, times, joined, &mut outcome);
                     self.judge_last_value(times, joined, &mut outcome);
                 }

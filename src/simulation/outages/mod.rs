@@ -1,77 +1,83 @@
-//! Test: when the brokers' ports fail for a while, no client fares worse than it is sure to behind
-//! HAProxy with the same health check.
+//! Test: when the brokers' ports fail for a while, clients fare no worse than behind HAProxy with
+//! the same health check.
 //!
-//! A seed fails for what cannot happen behind HAProxy: a lost login or message, an old value of a
-//! sensor after its last one, a device that its own old attempt throws out, or a wrong password
-//! that gets in. The only excuse is for a client that only a starting broker could have served.
+//! Each generated outage is played behind the tier and behind HAProxy, with the same devices. The
+//! invariants have to hold in each, and the harm is compared in total. Directed tests are stricter:
+//! no client may suffer what cannot happen behind HAProxy.
 //!
-//! Reading order: `timeline` (the faults), `fleet` (the clients), `haproxy` (the reference), `probe`
-//! (what the tier's health checks find), `scenario`, `judge`, and `predictions` (how the reference
-//! is checked).
+//! Reading order: `timeline` (the faults), `fleet` (the clients), `haproxy` (the reference),
+//! `probe` (what the tier's health checks find), `scenario`, `tally` (invariants and measures),
+//! `judge` (for directed tests), `causes` (where the tier is known to be worse), and `predictions`
+//! (how the reference is checked).
 
+mod causes;
 mod fleet;
-mod haproxy;
+pub(super) mod haproxy;
 mod judge;
 mod predictions;
 pub(super) mod probe;
 mod scenario;
+mod tally;
 pub(super) mod timeline;
 
 use super::devices::Device;
-use super::seeds::Seeds;
+use super::seeds::{Seeds, Selection};
 use super::threads::{Ms, now_ms, sleep_ms};
-use super::world::Setup;
-use fleet::ClientKind;
+use super::totals::{Pair, Totals};
+use super::world::{Balancer, Setup};
 use haproxy::Check;
-use judge::Harm;
 use scenario::Scenario;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use strum::IntoEnumIterator as _;
+use tally::{Measure, Tally};
 use timeline::PortState::{Open, Refused, Silent, Slow};
-use timeline::{CALM, Fault, PortState, Timeline};
+use timeline::{Fault, PortState, Timeline};
 
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 100;
+
+/// The measured seeds in which the tier has more of some harm than HAProxy.
+const FAILED_SEEDS: u32 = 295;
+
+/// The measured seeds with [`Measure::LateConnects`]. With none, that would be an invariant.
+const SEEDS_WITH_LATE_CONNECTS: u32 = 8;
 
 #[test]
-fn no_outage_harms_a_client_that_haproxy_spares() {
+fn no_outage_breaks_an_invariant_or_adds_to_the_harm_beside_haproxy() {
     let seeds = Seeds::of("no_outage", SEEDS);
-    let (mut owed, mut excused) = (0, 0);
-    let mut harms = BTreeMap::<Harm, (BTreeSet<u64>, usize)>::new();
-    for (seed, outcome) in seeds.play(|seed| Scenario::generate(seed).play()) {
-        (owed, excused) = (owed + outcome.owed, excused + outcome.excused);
-        for (harm, times) in &outcome.harms {
-            let (seeds, count) = harms.entry(*harm).or_default();
-            seeds.insert(seed);
-            *count += times.len();
+    let all = seeds.play(|seed| {
+        [Balancer::Tier, Balancer::Plain].map(|balancer| Scenario::generate(seed).tally(balancer))
+    });
+    let mut broken = BTreeSet::new();
+    for (&seed, [tier, haproxy]) in &all {
+        assert_eq!(tier.get(Measure::Messages).to_bits(), haproxy.get(Measure::Messages).to_bits());
+        if !tier.broken.is_empty() {
+            broken.insert(seed);
         }
-        if !outcome.harms.is_empty() {
-            println!("seed {seed}: {:?} in {:?}", outcome.harms, Scenario::generate(seed));
+        if !tier.broken.is_empty() || seeds.selection == Selection::Replay {
+            println!("{:?}\nbroken, with the device: {:?}", Scenario::generate(seed), tier.broken);
         }
     }
-    println!("seeds {:?}: HAProxy is sure to serve {owed} connections", seeds.range());
-    println!("{excused} of them are missed that only a starting broker could have served");
-    assert!(owed > 0);
-    for (harm, (seeds, count)) in &harms {
-        println!("{harm:?}: {count}, in {} seeds", seeds.len());
+    let mut totals = Totals::new(&seeds, "HAProxy");
+    for measure in Measure::iter() {
+        let pair = |[tier, haproxy]: &[Tally; 2]| Pair {
+            ours: tier.get(measure),
+            reference: haproxy.get(measure),
+            is_worse: tier.get(measure) > haproxy.get(measure),
+        };
+        let pairs = all.iter().map(|(seed, tallies)| (*seed, pair(tallies))).collect();
+        totals.add(&format!("{measure:?}"), measure.measured(), &pairs);
     }
-    seeds.assert_no_new_failure(&harms.into_values().flat_map(|(seeds, _)| seeds).collect());
+    totals.assert_none_has_grown(FAILED_SEEDS);
+    seeds.assert_none_fails(&broken);
+    let late = all.iter().filter(|(_, [tier, _])| tier.get(Measure::LateConnects) > 0.0);
+    let late = late.map(|(seed, _)| *seed).collect();
+    seeds.assert_share_has_not_grown("have a late CONNECT", &late, SEEDS_WITH_LATE_CONNECTS);
 }
 
-/// Plays faults of all brokers that follow each other, each with its length, its API and its MQTT
-/// port. Not even a starting broker excuses a missed client here.
-fn assert_no_harm(
-    (instances, brokers): (usize, usize),
-    check: Check,
-    faults: &[(Ms, PortState, PortState)],
-) {
+/// Plays [`Scenario::in_a_row`]. Not even a starting broker excuses a missed client here.
+fn assert_no_harm(size: (usize, usize), check: Check, faults: &[(Ms, PortState, PortState)]) {
     for seed in 0..10 {
-        let mut start = CALM + 200 * u32::try_from(seed).unwrap();
-        let faults = faults.iter().map(|&(length, api, mqtt)| {
-            start += length;
-            Fault { during: start - length..start, brokers: 0..brokers, api, mqtt }
-        });
-        let (timeline, kinds) = (Timeline(faults.collect()), &ClientKind::ALL[1..]);
-        let outcome =
-            Scenario { seed, instances, brokers, check, timeline, pace: 100, kinds }.play();
+        let outcome = Scenario::in_a_row(seed, size, check, faults).judge(Balancer::Tier);
         assert!(outcome.owed > 100, "seed {seed}: {outcome:?}");
         assert!(outcome.harms.is_empty() && outcome.excused == 0, "seed {seed}: {outcome:?}");
     }

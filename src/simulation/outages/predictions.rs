@@ -1,10 +1,11 @@
 //! Writes down what the model of HAProxy predicts for the first seeds. `scripts/testbed.sh outages`
-//! plays that file with the real HAProxy.
+//! plays that file with the real HAProxy, and a test here plays those seeds with the simulated one.
 
 use super::haproxy::{Fate, Haproxy};
 use super::scenario::{AFTERMATH, Scenario};
 use super::timeline::{CALM, Fault, Timeline};
 use crate::simulation::threads::Ms;
+use crate::simulation::world::Balancer;
 use serde_json::json;
 use std::path::Path;
 
@@ -48,6 +49,15 @@ fn prediction(seed: u64) -> String {
         "first_client": CALM, "pace": PACE, "fates": fates,
     });
     format!("{line}\n")
+}
+
+#[test]
+fn the_playing_haproxy_does_no_harm_that_the_model_rules_out() {
+    for seed in 0..TIMELINES {
+        let outcome = Scenario::generate(seed).judge(Balancer::Plain);
+        assert!(outcome.owed > 0, "seed {seed}");
+        assert!(outcome.harms.is_empty() && outcome.excused == 0, "seed {seed}: {outcome:?}");
+    }
 }
 
 #[test]

@@ -1,18 +1,19 @@
 //! A tier, its health check and a timeline: how they are generated, and how they are played.
 
-use super::fleet::{self, ClientKind};
+use super::fleet::{self, Client, ClientKind};
 use super::haproxy::{Check, Haproxy};
 use super::judge::{Judge, Outcome};
-use super::timeline::{CALM, Timeline};
+use super::tally::Tally;
+use super::timeline::{CALM, Fault, PortState, Timeline};
 use crate::simulation::threads::{Ms, now_ms, sleep_ms};
-use crate::simulation::world::Setup;
+use crate::simulation::world::{Balancer, Setup, World};
 use fastrand::Rng;
 
 /// For how long clients go on arriving after the last fault.
 pub(super) const AFTERMATH: Ms = 15_000;
 
 /// `join_timeout`, and the slowest CONNACK.
-const SEARCH_MAX: Ms = 20_000 + 6000;
+pub(super) const SEARCH_MAX: Ms = 20_000 + 6000;
 
 #[derive(Clone, Debug)]
 pub(super) struct Scenario {
@@ -50,6 +51,29 @@ impl Scenario {
         }
     }
 
+    /// Faults of all brokers that follow each other, each with its length, its API and its MQTT
+    /// port. The seed moves them against the health checks.
+    pub(super) fn in_a_row(
+        seed: u64,
+        (instances, brokers): (usize, usize),
+        check: Check,
+        faults: &[(Ms, PortState, PortState)],
+    ) -> Self {
+        let mut start = CALM + 200 * u32::try_from(seed % 10).unwrap();
+        let faults = faults.iter().map(|&(length, api, mqtt)| {
+            start += length;
+            Fault { during: start - length..start, brokers: 0..brokers, api, mqtt }
+        });
+        let timeline = Timeline(faults.collect());
+        let kinds = &[ClientKind::Login, ClientKind::Sensor, ClientKind::Impatient];
+        Self { seed, instances, brokers, check, timeline, pace: 100, kinds }
+    }
+
+    /// When the check that was under way at the end of the last fault, and `rise` more, are over.
+    pub(super) fn recovered_at(&self) -> Ms {
+        self.timeline.end() + (self.check.rise + 1) * self.check.inter
+    }
+
     /// The keys for the check. Where HAProxy's file has no option, the tier's has no key.
     fn pool_settings(&self) -> String {
         let Check { is_http, inter, fastinter, rise, fall } = self.check;
@@ -64,23 +88,47 @@ impl Scenario {
         keys.into_iter().flatten().collect::<Vec<_>>().join("\n")
     }
 
-    pub(super) fn play(self) -> Outcome {
+    /// Plays the scenario, and counts what the fleet has suffered.
+    pub(super) fn tally(self, balancer: Balancer) -> Tally {
+        self.play(balancer, |scenario, clients, world| {
+            Tally::of(scenario, clients, &world.brokers.lock(), &world.refusals.lock())
+        })
+    }
+
+    /// Plays the scenario, and compares each client with the model of HAProxy.
+    pub(super) fn judge(self, balancer: Balancer) -> Outcome {
+        self.play(balancer, |scenario, clients, world| {
+            let haproxy = Haproxy::new(&scenario.timeline, scenario.brokers, scenario.check);
+            Judge { scenario, haproxy, brokers: &world.brokers.lock() }.judge(clients)
+        })
+    }
+
+    fn play<T: Send + 'static>(
+        self,
+        balancer: Balancer,
+        look: fn(&Self, &[Client], &World) -> T,
+    ) -> T {
         let setup = Setup {
             pool_settings: self.pool_settings(),
             // Only the devices that have a time of their own come back before the end.
             back_off: Ms::MAX / 2..Ms::MAX / 2 + 1,
+            balancer,
             ..Setup::new(self.seed, self.instances, self.brokers)
         };
         setup.run(async move |world| {
             world.brokers.lock().timeline = Some(self.timeline.clone());
+            for proxy in &*world.proxies.lock() {
+                let in_any_phase = |broker| {
+                    let first = fastrand::choice(self.check.phases()).expect("a phase");
+                    self.check.down_spans(&self.timeline, broker, first)
+                };
+                *proxy.down_spans.lock() = (0..self.brokers).map(in_any_phase).collect();
+            }
             sleep_ms(CALM - now_ms()).await;
             let until = self.timeline.end() + AFTERMATH;
             let clients = fleet::send(&world, self.kinds, self.pace, until).await;
             sleep_ms(SEARCH_MAX).await;
-
-            let haproxy = Haproxy::new(&self.timeline, self.brokers, self.check);
-            let brokers = world.brokers.lock();
-            Judge { scenario: &self, haproxy, brokers: &brokers }.judge(&clients)
+            look(&self, &clients, &world)
         })
     }
 }

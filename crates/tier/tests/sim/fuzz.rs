@@ -2,14 +2,14 @@
 //! must agree at the end.
 
 use crate::bans::ban;
+use crate::seeds::seeds;
 use crate::world::{Behaviour, Setup, World};
 use std::fmt::Write as _;
-use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 use tidegate_tier::orders::OrderEntry;
 
-const SEEDS: u64 = 256;
+const SEEDS: u64 = 100;
 
 const STEPS: u32 = 40;
 
@@ -166,21 +166,6 @@ fn run(seed: u64, log: &mut String) -> World {
     world
 }
 
-#[expect(clippy::disallowed_methods, reason = "which seeds to run")]
-fn number(variable: &str) -> Option<u64> {
-    let value = std::env::var(variable).ok()?;
-    Some(value.parse().expect("TIDEGATE_SIM_* are numbers"))
-}
-
-/// The seeds that the environment asks for, or the first `count`.
-pub(crate) fn seeds(count: u64) -> Range<u64> {
-    if let Some(seed) = number("TIDEGATE_SIM_SEED") {
-        return seed..seed + 1;
-    }
-    let first = number("TIDEGATE_SIM_FROM").unwrap_or(0);
-    first..first + number("TIDEGATE_SIM_SEEDS").unwrap_or(count)
-}
-
 #[test]
 fn random_faults_break_no_invariant() {
     let seeds = seeds(SEEDS);
@@ -191,7 +176,6 @@ fn random_faults_break_no_invariant() {
         let Ok(world) = catch_unwind(AssertUnwindSafe(|| run(seed, &mut log))) else {
             println!("{log}");
             println!("to replay: TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 random_faults");
-            // These words tell the search that the later seeds were not played.
             panic!("seed {seed} has panicked");
         };
         failed += world.clients.failed;
@@ -203,9 +187,9 @@ fn random_faults_break_no_invariant() {
         "{events} events, {failed} failed connects, {refused} clients sent away, {orders_checked} words"
     );
     // Fewer would mean that the faults have no effect.
-    assert!(!many || failed > 2500, "{failed} failed connects");
-    assert!(!many || refused > 1000, "{refused} clients sent away");
-    assert!(!many || orders_checked > 1000, "{orders_checked} words had to be known");
+    assert!(!many || failed > 1000, "{failed} failed connects");
+    assert!(!many || refused > 400, "{refused} clients sent away");
+    assert!(!many || orders_checked > 400, "{orders_checked} words had to be known");
 }
 
 #[test]

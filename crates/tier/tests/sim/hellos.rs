@@ -1,8 +1,8 @@
 //! One worker in a storm of TLS clients that give up and try again. `Agenda` and `HelloQueue` are
 //! production code. The kernel's queues, the cost of each step and the clients are modelled.
 
-use crate::fuzz::seeds;
 use crate::queue::Queue;
+use crate::seeds::seeds;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tidegate_tier::storm::{Agenda, HelloQueue, HelloTicket, Step};

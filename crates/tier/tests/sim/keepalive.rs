@@ -1,7 +1,7 @@
 //! Tests: the TCP keepalive probes of a fleet that falls silent at one moment, with a model of the
 //! kernel's keepalive timer.
 
-use crate::fuzz::seeds;
+use crate::seeds::seeds;
 use std::time::{Duration, Instant};
 use tidegate_tier::closing::down::{HostReading, Unacknowledged};
 use tidegate_tier::sockets::keepalive::{KeepaliveQueue, KeepaliveTiming, KeepaliveTurn};

@@ -35,7 +35,6 @@ mod routing;
 mod scenarios;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "which seeds to play")]
-#[expect(dead_code, reason = "the other simulation uses more of it")]
 #[path = "../../../../tests/support/seeds.rs"]
 mod seeds;
 mod slowness;

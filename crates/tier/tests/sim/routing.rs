@@ -1,7 +1,7 @@
 //! Generated splits of a broker cluster. Three members run the routing probe and the pool's state,
 //! with losses of their own, while clients come and go by least connections.
 
-use crate::fuzz::seeds;
+use crate::seeds::seeds;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use tidegate_tier::balance::Eligibility;

@@ -30,7 +30,7 @@ mod networks;
 mod references;
 mod scenario;
 
-use crate::seeds::Seeds;
+use crate::seeds::{Seeds, Selection};
 use crate::world::{Behaviour, Setup, World};
 use references::References;
 use scenario::{Group, Instances, Paths, Scenario, Start, Step};
@@ -40,6 +40,9 @@ use tidegate_tier::balance::Eligibility;
 use tidegate_tier::balance::excess::{EndpointLoad, excess, own_part};
 
 const SEEDS: u64 = 80;
+
+/// The measured seeds that miss the bound with late news.
+const FAILED_SEEDS: u32 = 1;
 
 /// A client waits this long for news at most, so after such a pause all have a broker.
 const NEWS_WAIT: Duration = Duration::from_millis(20);
@@ -343,12 +346,16 @@ fn explain(generate: fn(u64) -> Scenario, failed: &[u64], misses: fn(&Outcome) -
 
 /// With late news, no rule holds the bound for every seed: see the head of this file.
 #[expect(clippy::print_stdout, reason = "the report of a test")]
-fn assert_only_listed_seeds_miss(seeds: &Seeds, generate: fn(u64) -> Scenario, failed: Vec<u64>) {
-    let new: Vec<_> = failed.iter().copied().filter(|seed| !seeds.known.contains(seed)).collect();
-    if !new.is_empty() {
-        println!("{}", explain(generate, &new, Outcome::fails));
+fn assert_few_seeds_miss(
+    seeds: &Seeds,
+    generate: fn(u64) -> Scenario,
+    failed: &[u64],
+    measured: u32,
+) {
+    if seeds.selection == Selection::Replay && !failed.is_empty() {
+        println!("{}", explain(generate, failed, Outcome::fails));
     }
-    seeds.assert_no_new_failure(&failed.into_iter().collect());
+    seeds.assert_share_has_not_grown("miss the bound", &failed.iter().copied().collect(), measured);
 }
 
 /// The pauses with prompt news, or those with late news.
@@ -403,17 +410,14 @@ fn no_arrivals_leave_the_brokers_less_level_than_the_references() {
         }
     }
     print!("F  prompt news: {prompt}F  late news: {late}");
-    for seed in &prompt.failed {
-        println!("to replay: TIDEGATE_SIM_SEED={seed} scripts/sim.sh 1 no_arrivals");
-    }
-    // First, so that the search learns the seeds of both kinds.
-    assert_only_listed_seeds_miss(&seeds, Scenario::generate, late.failed);
     let is_prompt_miss = |outcome: &Outcome| outcome.is_prompt && outcome.fails();
     assert!(
         prompt.failed.is_empty(),
-        "{}",
-        explain(Scenario::generate, &prompt.failed, is_prompt_miss)
+        "{}{}",
+        explain(Scenario::generate, &prompt.failed, is_prompt_miss),
+        seeds.replays(prompt.failed.iter().copied())
     );
+    assert_few_seeds_miss(&seeds, Scenario::generate, &late.failed, FAILED_SEEDS);
     let count = seeds.range().count() as u64;
     let pauses = u64::from(prompt.pauses.min(late.pauses));
     assert!(count < SEEDS || pauses > count.min(80) * 5 / 8, "both kinds were played");

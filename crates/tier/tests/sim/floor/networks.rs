@@ -1,13 +1,15 @@
 //! Tests: the floor with a distant instance, and with broken paths.
 
 use super::scenario::{Instances, Paths, Scenario, Start, Step};
-use super::{Run, SEEDS, Tally, assert_only_listed_seeds_miss, broker_comes_back};
-use crate::fuzz::seeds;
+use super::{Run, SEEDS, Tally, assert_few_seeds_miss, broker_comes_back};
 use crate::instance::name;
-use crate::seeds::Seeds;
+use crate::seeds::{Seeds, assert_known_cause, seeds};
 use crate::world::{Setup, World};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// The measured seeds that miss the bound.
+const FAILED_SEEDS: u32 = 11;
 
 #[test]
 fn a_flaw_of_the_network_seldom_leaves_the_brokers_less_level_than_independent_proxies() {
@@ -25,8 +27,43 @@ fn a_flaw_of_the_network_seldom_leaves_the_brokers_less_level_than_independent_p
         print!("F  {kind}: {tally}");
     }
     let failed: Vec<_> = by_kind.into_values().flat_map(|tally| tally.failed).collect();
-    println!("F  {} of {} seeds miss the bound", failed.len(), all.len());
-    assert_only_listed_seeds_miss(&seeds, Scenario::generate_with_flaw, failed);
+    assert_few_seeds_miss(&seeds, Scenario::generate_with_flaw, &failed, FAILED_SEEDS);
+}
+
+/// By how many connections the tier ends less level than independent proxies. A broker is empty,
+/// and `level` runs twice: its clients return at the first instances, and then at the last one.
+fn spread_beyond_proxies(seed: u64, paths: Paths, connected: u32, first_count: usize) -> f64 {
+    let steps = vec![
+        Step::Level { back_at: Instances { first: 0, count: first_count } },
+        Step::Level { back_at: Instances { first: 3, count: 1 } },
+    ];
+    let scenario = Scenario {
+        instances: 4,
+        weights: vec![1; 2],
+        paths,
+        connected,
+        start: Start::WasDrained,
+        ..broker_comes_back(seed, steps)
+    };
+    let outcome = Run::play(&scenario).pop().expect("it ends with a pause");
+    outcome.spread(&outcome.tier) - outcome.spread(&outcome.independent)
+}
+
+/// The answers to its claims come too late.
+#[test]
+fn clients_at_a_distant_instance_are_less_level() {
+    let paths = Paths::OneDistant(Duration::from_millis(100));
+    assert_known_cause("spread at a distant instance", 8.0, |seed| {
+        spread_beyond_proxies(seed, paths, 248, 1)
+    });
+}
+
+/// Its records are a second old.
+#[test]
+fn clients_at_an_instance_that_reaches_the_others_through_a_third_are_less_level() {
+    assert_known_cause("spread over a broken path", 6.5, |seed| {
+        spread_beyond_proxies(seed, Paths::OneApart, 167, 2)
+    });
 }
 
 /// The brokers have 0, 300 and 300 clients, and the third instance is far away. 300 clients come to

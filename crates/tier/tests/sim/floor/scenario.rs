@@ -154,8 +154,6 @@ impl Scenario {
         let distant = Paths::OneDistant(millis(rng, 10..=150));
         let paths =
             [distant, distant, Paths::OneBroken, Paths::OneApart, Paths::Chain][rng.usize(..5)];
-        // The recorded seeds would give other scenarios without these draws.
-        let _unused = (rng.u8(..4) == 0).then(|| rng.usize(1..instances));
         let mut scenario = Self { instances, paths, ..Self::generate(seed) };
         if rng.bool() {
             let gap = log_uniform(rng, 30..=600);

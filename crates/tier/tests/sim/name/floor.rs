@@ -8,7 +8,7 @@
 use super::scenario::{DURATION, FaultKind, Habit, Scenario};
 use super::tier::{Load, STEP, Tier, address};
 use super::{RETRY, TTL};
-use crate::fuzz::seeds;
+use crate::seeds::seeds;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tidegate_tier::name::answer::Standing;
