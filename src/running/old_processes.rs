@@ -18,6 +18,7 @@ use tidegate_relay::goodbye::Returns;
 use tidegate_runtime::metrics::{
     Collector, DescriptorEncoder, Families, ListenerMetrics, LiveCollector, Metrics,
 };
+use tidegate_tier::members::incompatible::Incompatibility;
 use tidegate_tier::members::predecessors::old_processes;
 use tidegate_tier::members::view::MemberState;
 use tokio::time::{Instant, sleep};
@@ -114,10 +115,11 @@ impl OldProcesses {
                 .map(|member| member.state)
                 .filter(|state| *state != MemberState::Gone)
                 .collect();
+            let mut refused = view.iter().flat_map(|view| view.incompatible.iter());
             // A member that is lost may have been killed or cut off, and only the kernel can tell.
             // An old process of a release that is too old is no member at all.
             let is_unexplained = states.contains(&MemberState::Lost)
-                || view.as_ref().is_some_and(|view| !view.incompatible.is_empty())
+                || refused.any(|(_, cause)| *cause == Incompatibility::Format)
                 || self.last_read.lock().proves_others();
             let read = if self.published().is_none() || is_unexplained {
                 self.read_table().await

@@ -62,7 +62,7 @@ pub(super) fn memory(
     let unix_ms = |at: Instant| unix_ms_before(now().saturating_duration_since(at));
     MemoryView {
         instance: instance.to_owned(),
-        since_ms: unix_ms(reach.map_or_else(now, |reach| reach.since)),
+        since_ms: Some(unix_ms(reach.map_or_else(now, |reach| reach.since))),
         frequent_since_ms: reach
             .filter(|reach| reach.frequent_since > reach.since)
             .map(|reach| unix_ms(reach.frequent_since)),

@@ -129,7 +129,7 @@ pub(crate) fn certificate_hint(response: &ClientsView, asked: &str) -> String {
 /// Since when all instances remember ended connections.
 pub(crate) fn memory_notes(memory: &[MemoryView]) -> String {
     let mut out = String::new();
-    if let Some(since_ms) = memory.iter().map(|one| one.since_ms).max() {
+    if let Some(since_ms) = memory.iter().filter_map(|one| one.since_ms).max() {
         write!(out, "ended connections are remembered since {}", time_of_day(since_ms)).ok();
         let frequent_ms = memory.iter().filter_map(|one| one.frequent_since_ms).max();
         if let Some(frequent_ms) = frequent_ms.filter(|frequent_ms| *frequent_ms > since_ms) {
@@ -501,6 +501,7 @@ mod tests {
         let memory = json!([
             { "instance": "lb-1", "since_ms": NOON_MS - 5000, "frequent_since_ms": NOON_MS + 2000 },
             { "instance": "lb-2", "since_ms": NOON_MS },
+            { "instance": "lb-3", "since_ms": null },
         ]);
         let text = client_reports(&view(&json!({ "clients": clients, "memory": memory })));
         let last_lines = "  began   2024-02-29 12:00:00 UTC\n  \
