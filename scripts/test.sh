@@ -41,7 +41,7 @@ CDPATH='' cd "$(dirname "$0")/.."
 . scripts/gates/weekly.sh
 
 # As in the demo, whose crates the tests then reuse. CARGO_INCREMENTAL=1 makes the first build slower, and those after an edit quicker.
-export CARGO_PROFILE_DEV_INCREMENTAL=false CARGO_PROFILE_SIM_INCREMENTAL=false
+export CARGO_PROFILE_DEV_INCREMENTAL=false
 # CI builds once, so incremental state would only cost time.
 if [ -n "${CI-}" ]; then export CARGO_INCREMENTAL=0; fi
 # The result depends on the commit alone. `cargo test` by itself searches new cases in each run.

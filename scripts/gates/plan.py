@@ -12,17 +12,19 @@ def sections(stages: list[Stage]) -> list[str]:
 
 
 RELEASE = [
-    _stage("shipped", "debug releases loadgen crates long", "systemd-image build-arm64 oldest fuzz"),
+    _stage("shipped", "debug releases optimised crates long", "systemd-image build-arm64 oldest fuzz"),
     # The machine's load does not change these results.
-    _stage("untimed imports chains instructions syscalls", "deploy guide page"),
+    _stage("untimed imports chains instructions syscalls", "deploy guide page simulations"),
     # In real time.
     _stage("packages neighbours timed acceptance compare outages arm64 compose containers emqx"),
 ]
 
 WEEKLY = [
-    _stage("shipped", "debug releases loadgen"),
+    _stage("shipped", "debug releases optimised"),
     # These only compute. The guest of `large` has a clock of its own, and uses one core, as `seeds` does.
-    _stage("large firmware", "programs seeds", "conduct properties more-imports more-chains fuzzers advisories dockerfile systemd-image"),
+    _stage(
+        "large firmware", "programs seeds", "simulations properties more-imports more-chains fuzzers advisories dockerfile systemd-image"
+    ),
     # Their cgroup comes before all other work, and so would stall a neighbour whenever pods start.
     _stage("kubernetes kubernetes-ipv6"),
     # These mostly wait, and those after them need the cores.

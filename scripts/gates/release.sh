@@ -12,7 +12,10 @@ run_shipped() { build_shipped; }
 
 run_debug() { sections tools build; }
 
-run_loadgen() { optimised_loadgen; }
+run_optimised() {
+    optimised_loadgen
+    ./scripts/sim.sh --build
+}
 
 run_releases() { last_release; }
 
@@ -67,7 +70,12 @@ run_fuzz() { ./scripts/fuzz.sh --check; }
 
 run_long() { cargo test "${BUILD[@]}" --workspace --quiet --test closed -- --ignored; }
 
-# The sections that test the binary that ships, and measure no time.
+# The sections that measure no time.
+
+# The hundred seeds of the commit gate find only gross regressions, and leave out the tests in full size.
+run_simulations() { each simulate "1000 no_outage" "1000 no_conduct" "1 simulation::scale" "1 simulation::limits"; }
+
+simulate() { TIDEGATE_SIM_FROM=$SEED ./scripts/sim.sh "${1% *}" "${1#* }"; }
 
 run_deploy() {
     binaries

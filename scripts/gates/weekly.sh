@@ -18,10 +18,8 @@ run_dockerfile() {
     ./scripts/testbed.sh dockerfile
 }
 
-# `conduct` plays more seeds of the skipped test.
+# `simulations` plays more seeds of the skipped test.
 run_seeds() { TIDEGATE_SIM_FROM=$SEED TIDEGATE_SIM_SKIP=no_conduct ./scripts/sim.sh 100; }
-
-run_conduct() { TIDEGATE_SIM_FROM=$SEED ./scripts/sim.sh 1000 no_conduct; }
 
 run_properties() {
     # A stored case of this run would be played by the gates, too.
