@@ -586,8 +586,9 @@ async fn a_drain_outlives_eight_days_without_power_and_reaches_a_member_without_
     let [file, other] =
         ["lb-0", "lb-1"].map(|name| tier.folder.path().join(format!("{name}.orders.json")));
     wait::until("the drain is stored", || file.exists() && other.exists()).await;
-    tier.kill(0);
-    tier.kill(1);
+    for index in 0..3 {
+        tier.kill(index);
+    }
     let mut stored: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     for time in ["/saved_ms", "/orders/0/word/stamp_ms"] {
         let time = stored.pointer_mut(time).unwrap();

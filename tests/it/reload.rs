@@ -317,6 +317,7 @@ async fn listeners_pools_and_weights_change_without_affecting_clients_of_remaini
     }
     let (code, output) = live.reload_text(&text, &[]);
     assert_eq!(code, 0, "{output}");
+    live.process.wait_logged(1, " reloaded changes=").await;
     let log = live.process.running.log();
     let changes = log.lines().find(|line| line.contains(" reloaded changes=")).unwrap();
     assert!(["log.level", "listeners.new", "pools.two"].iter().all(|key| changes.contains(key)));

@@ -6,7 +6,7 @@
 //!
 //! With the HTTP check, a client therefore only goes to a broker whose API is still open. Without
 //! it, a stopping broker cannot be told from a working one. So a stopped broker keeps its turn, as
-//! behind the proxy: its part of the clients with a password waits for [`TURN_WAIT`].
+//! behind the proxy: its part of the clients with a password waits for `TURN_WAIT`.
 
 use crate::balance::Eligibility;
 use crate::endpoint::EndpointId;
