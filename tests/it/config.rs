@@ -707,6 +707,7 @@ fn a_file_that_is_not_text_or_not_toml_is_one_mistake_with_its_line_and_no_value
 /// Removes, doubles and splits each line of the reference: nothing panics, and no secret is
 /// printed.
 #[test]
+#[ignore = "long: the release gate runs it"]
 fn damage_to_any_line_is_survived() {
     let text = reference_with_every_key();
     let lines = text.lines().collect::<Vec<_>>();

@@ -285,6 +285,7 @@ fn an_inspect_delay_of_zero_is_no_timeout() {
 }
 
 #[test]
+#[ignore = "long: the release gate runs it"]
 fn ten_megabytes_are_read_in_seconds() {
     let folder = Folder::new();
     let mut text = PLAIN.to_owned();

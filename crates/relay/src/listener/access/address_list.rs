@@ -120,6 +120,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: the release gate runs it"]
     fn ipv6_entries_are_limited_and_neither_ipv4_nor_comments_count() {
         let longest = "::\n".repeat(4_194_304) + "10.0.0.1\n# ::1\n";
         assert_eq!(parse(&longest).unwrap().ranges(), 2);
