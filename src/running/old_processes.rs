@@ -11,6 +11,7 @@ use super::pool_set::PoolSet;
 use super::predecessors::Predecessors;
 use super::socket_table;
 use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -21,13 +22,13 @@ use tidegate_runtime::metrics::{
 use tidegate_tier::members::incompatible::Incompatibility;
 use tidegate_tier::members::predecessors::old_processes;
 use tidegate_tier::members::view::MemberState;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// The shortest pause between two reads of the kernel's table.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A pause is at least this many times as long as the read before it, so that a large table takes a
-/// twentieth of a core.
+/// A pause is at least this many times the CPU time of the read before it, so that a large table
+/// takes a twentieth of a core. By the clock, a busy host would stretch the pause to minutes.
 const PAUSE_PER_READ_TIME: u32 = 19;
 
 /// The client connections of the old processes. Clones share the count.
@@ -101,7 +102,6 @@ impl OldProcesses {
             sleep(READ_INTERVAL).await;
         }
         while phase.borrow().is_ready() {
-            let began = Instant::now();
             if !returns.has_predecessor() {
                 predecessors.record_unlinked();
             }
@@ -121,10 +121,10 @@ impl OldProcesses {
             let is_unexplained = states.contains(&MemberState::Lost)
                 || refused.any(|(_, cause)| *cause == Incompatibility::Format)
                 || self.last_read.lock().proves_others();
-            let read = if self.published().is_none() || is_unexplained {
+            let (read, cpu_time) = if self.published().is_none() || is_unexplained {
                 self.read_table().await
             } else {
-                Ok(SocketCount::default())
+                (Ok(SocketCount::default()), Duration::ZERO)
             };
             match read {
                 Ok(count) => *self.last_read.lock() = count,
@@ -137,7 +137,7 @@ impl OldProcesses {
             if known.is_empty() && !has_others && states.is_empty() {
                 break;
             }
-            sleep(READ_INTERVAL.max(began.elapsed() * PAUSE_PER_READ_TIME)).await;
+            sleep(READ_INTERVAL.max(cpu_time * PAUSE_PER_READ_TIME)).await;
         }
         *self.last_read.lock() = SocketCount::default();
     }
@@ -147,17 +147,23 @@ impl OldProcesses {
         self.pools.jobs().view()?.connections_of_old_processes()
     }
 
-    async fn read_table(&self) -> io::Result<SocketCount> {
+    /// Also returns the CPU time of the read.
+    async fn read_table(&self) -> (io::Result<SocketCount>, Duration) {
         let addrs: Vec<_> = self.listeners.load().iter().map(|listener| listener.addr).collect();
         let closes_before = self.own_closes();
-        let reading = tokio::task::spawn_blocking(move || socket_table::count_accepted(&addrs));
-        let all = reading.await.map_err(io::Error::other)??;
+        let reading = tokio::task::spawn_blocking(move || {
+            let began = clock_gettime(ClockId::ThreadCPUTime);
+            let all = socket_table::count_accepted(&addrs);
+            (all, (clock_gettime(ClockId::ThreadCPUTime) - began).try_into().unwrap_or_default())
+        });
+        let (all, cpu_time) =
+            reading.await.unwrap_or_else(|error| (Err(io::Error::other(error)), Duration::ZERO));
         let own = self.own_connections();
         let closed = self.own_closes().saturating_sub(closes_before);
         let open: u64 = self.counts.totals().iter().map(|total| total.open).sum();
         let of_former_listeners = open.saturating_sub(own);
         let explained = closed + of_former_listeners + self.published().unwrap_or(0);
-        Ok(SocketCount { all, own, explained })
+        (all.map(|all| SocketCount { all, own, explained }), cpu_time)
     }
 
     fn own_closes(&self) -> u64 {

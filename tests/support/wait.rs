@@ -39,8 +39,8 @@ pub async fn for_watched_file<T: Debug>(
     for_value_within(4 * DEADLINE, what, read, is).await
 }
 
-/// Waits for work that an instance limits to a share of its time. Its pauses grow with the load of
-/// the machine.
+/// Waits for work that an instance limits to a share of a core. The sockets of the other tests make
+/// it long, and a busy machine longer.
 pub async fn for_paced_work<T: Debug>(
     what: &str,
     read: impl AsyncFnMut() -> T,
