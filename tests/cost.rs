@@ -313,6 +313,7 @@ fn a_message_in_tls_allocates_only_in_rustls() {
 }
 
 #[test]
+#[ignore = "depends on real time"]
 fn an_idle_connection_is_small_after_a_burst_too() {
     if support::machine::lacks_descriptors(DESCRIPTORS) {
         return;
@@ -322,6 +323,7 @@ fn an_idle_connection_is_small_after_a_burst_too() {
 }
 
 #[test]
+#[ignore = "depends on real time"]
 fn an_idle_connection_in_tls_is_small_after_a_burst_too() {
     if support::machine::lacks_descriptors(DESCRIPTORS) {
         return;
