@@ -3,9 +3,10 @@
 A planned close may cost no session and no acknowledged message, and no connected device may end marked as offline. With the defaults, each
 close of a device with a will publishes exactly one. With holds it publishes none, and EMQX has to show the device as connected meanwhile.
 
-EMQX itself can lose a message to a device whose session is moving. So tidegate may exceed HAProxy's count by one message in 100 moves, as
-far as chance explains that. Messages with QoS 0 and those for durable sessions have no such tolerance. Their tests send nothing between the
-order to stop and the close, because behind any proxy a close can lose the message that is in transit.
+EMQX itself can lose a message to the devices whose sessions are moving. So tidegate may exceed HAProxy's count by one distinct message in
+100 moves, as far as chance explains that, and up to ten devices may miss it. Messages with QoS 0 and those for durable sessions have no
+such tolerance. Their tests send nothing between the order to stop and the close, because behind any proxy a close can lose the message that
+is in transit.
 
 Summed over the rounds of test_starts, no more right passwords may be denied than behind HAProxy, and no more wrong ones may get in while
 the nodes stop. For a short run, leave those 55 starts out with `--ignore scripts/testbed/emqx/test_starts.py`.

@@ -64,7 +64,7 @@ def assert_few_missed(ours: Counts, theirs: Counts | None) -> None:
 def is_within_emqx_losses(distinct: int, missed: int, moves: int) -> bool:
     """A whole fleet that moves at once may not miss a message either, although that is only one distinct message."""
     losses = math.ceil(moves / MOVES_PER_LOSS)
-    return distinct <= losses and missed <= losses * DEVICES_PER_LOSS
+    return distinct <= losses and missed <= min(losses * DEVICES_PER_LOSS, max(moves - 1, losses))
 
 
 def assert_truly_reported(counts: Counts, presence: Presence, has_holds: bool = False) -> None:

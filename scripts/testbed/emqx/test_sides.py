@@ -44,9 +44,10 @@ def test_a_cluster_behind_haproxy_excuses_only_one_message() -> None:
         assert_unharmed(counts(30, 7), counts(30, 1, devices=7))
 
 
-def test_a_message_that_every_moved_device_misses_fails() -> None:
+@pytest.mark.parametrize("moves", [10, 30])
+def test_a_message_that_every_moved_device_misses_fails(moves: int) -> None:
     with pytest.raises(AssertionError):
-        assert_unharmed(counts(30, 1, devices=30), counts(30, 0))
+        assert_unharmed(counts(moves, 1, devices=moves), counts(moves, 0))
 
 
 def test_a_fault_may_not_cost_more_devices_their_messages() -> None:
