@@ -73,7 +73,10 @@ run_long() { cargo test "${BUILD[@]}" --workspace --quiet --test closed -- --ign
 # The sections that measure no time.
 
 # The hundred seeds of the commit gate find only gross regressions, and leave out the tests in full size.
-run_simulations() { each simulate "1000 no_outage" "1000 no_conduct" "1 simulation::scale" "1 simulation::limits"; }
+run_simulations() {
+    each simulate "1000 "{no_outage,no_conduct} "300 "{no_failover,random_faults,no_arrivals,a_flaw} \
+        "1 "{simulation::scale,simulation::limits,scenarios::,storms::}
+}
 
 simulate() { TIDEGATE_SIM_FROM=$SEED ./scripts/sim.sh "${1% *}" "${1#* }"; }
 
@@ -153,7 +156,8 @@ run_neighbours() {
 
 run_timed() {
     run_build
-    in_real_time cargo test "${BUILD[@]}" --workspace --lib --test it --quiet --no-fail-fast -- --ignored --test-threads "$((2 * $(nproc)))"
+    in_real_time cargo test "${BUILD[@]}" --workspace --lib --test it --test cost --quiet --no-fail-fast -- \
+        --ignored --test-threads "$((2 * $(nproc)))"
 }
 
 # Its release files, and a tier with TLS under qemu-user. An emulator cannot show faults of memory ordering.

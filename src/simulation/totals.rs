@@ -9,6 +9,9 @@ use super::seeds::{DEVIATIONS, MEASURED_SEEDS, Seeds, Selection, deviation, repo
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+/// Harm comes in clusters, which must not fail a run. So one seed in this many may have any amount.
+const SEEDS_PER_CLUSTER: usize = 334;
+
 /// A measure in one seed. Less is better.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pair {
@@ -38,19 +41,23 @@ impl Measured {
         Self { cause: Some(cause), ..self }
     }
 
-    /// The greatest total that chance explains. The deviation is the measured one, or that of this
-    /// run if it is greater: harm comes in clusters, and one such seed must not fail a run.
+    /// The greatest total that chance explains.
     fn total_allowed(self, pairs: &BTreeMap<u64, Pair>) -> f64 {
         let count = pairs.len() as f64;
-        let of_one_seed = self.deviation.max(deviation_from(self.ratio, pairs));
         // The second term is the error of the measured ratio.
-        let of_total = of_one_seed * (count + count * count / f64::from(MEASURED_SEEDS)).sqrt();
-        self.ratio * pairs.values().map(|pair| pair.reference).sum::<f64>() + DEVIATIONS * of_total
+        let of_total = self.deviation * (count + count * count / f64::from(MEASURED_SEEDS)).sqrt();
+        let mut excesses = excesses(self.ratio, pairs);
+        excesses.sort_by(|one, other| other.total_cmp(one));
+        let clusters = excesses.iter().take(pairs.len().div_ceil(SEEDS_PER_CLUSTER));
+        self.ratio * pairs.values().map(|pair| pair.reference).sum::<f64>()
+            + DEVIATIONS * of_total
+            + clusters.map(|excess| excess.max(0.0)).sum::<f64>()
     }
 }
 
-fn deviation_from(ratio: f64, pairs: &BTreeMap<u64, Pair>) -> f64 {
-    deviation(&pairs.values().map(|pair| pair.ours - ratio * pair.reference).collect::<Vec<_>>())
+/// What each seed has beyond this ratio.
+fn excesses(ratio: f64, pairs: &BTreeMap<u64, Pair>) -> Vec<f64> {
+    pairs.values().map(|pair| pair.ours - ratio * pair.reference).collect()
 }
 
 /// The table of one test.
@@ -87,7 +94,7 @@ impl<'a> Totals<'a> {
         let mut worse: Vec<_> = pairs.keys().copied().filter(|seed| pairs[seed].is_worse).collect();
         let row = format!(
             "{name:<26}{ours:>10.0}{reference:>10.0}{ratio:>7.3}{:>11.2}{:>13}",
-            deviation_from(ratio, pairs),
+            deviation(&excesses(ratio, pairs)),
             worse.len()
         );
         let Some(measured) = measured else { return self.lines.push(row) };
@@ -147,9 +154,10 @@ fn a_total_may_not_grow_even_while_it_is_below_the_reference() {
 }
 
 #[test]
-fn one_cluster_of_harm_passes_and_a_little_harm_in_many_seeds_does_not() {
+fn one_cluster_of_harm_passes_and_neither_two_do_nor_a_little_harm_in_many_seeds() {
     let measured = Measured::new(1.0, 2.0, 10);
     assert!(passes(measured, |seed| if seed == 0 { 1000.0 } else { 10.0 }));
+    assert!(!passes(measured, |seed| if seed < 2 { 1000.0 } else { 10.0 }));
     assert!(!passes(measured, |seed| if seed < 10 { 11.0 } else { 10.0 }));
 }
 

@@ -141,8 +141,10 @@ pub(super) fn assert_known_cause(cause: &str, measured: f64, harm: impl Fn(u64) 
 }
 
 fn harm_allowed(measured: f64, harms: &[f64]) -> f64 {
+    // Without a limit, uneven harm would raise its own allowance.
+    let of_one_play = deviation(harms).min(measured);
     // The measured mean may be as far off as this one.
-    let by_chance = DEVIATIONS * deviation(harms) * (2.0 / harms.len() as f64).sqrt();
+    let by_chance = DEVIATIONS * of_one_play * (2.0 / harms.len() as f64).sqrt();
     measured + by_chance.max(measured / 4.0)
 }
 
@@ -215,5 +217,6 @@ mod tests {
     fn a_known_cause_may_vary_as_its_plays_do_or_by_a_quarter() {
         assert_eq!(format!("{:.1}", harm_allowed(10.0, &[20.0; 10])), "12.5");
         assert_eq!(format!("{:.1}", harm_allowed(10.0, &[8.0, 12.0].repeat(5))), "13.3");
+        assert_eq!(format!("{:.1}", harm_allowed(10.0, &[0.0, 300.0].repeat(5))), "25.7");
     }
 }

@@ -43,14 +43,14 @@ fn no_conduct_of_brokers_adds_to_the_harm_beside_plain_proxies() {
     if seeds.selection == Selection::Replay {
         all.values().for_each(explain);
     }
+    let broken = all.iter().filter(|(_, one)| !one.outcome.has_few_logins());
+    seeds.assert_none_fails(&broken.map(|(seed, _)| *seed).collect());
     let mut totals = Totals::new(&seeds, "proxies");
     for measure in Measure::iter() {
         let pairs = all.iter().map(|(seed, one)| (*seed, one.pair(measure))).collect();
         totals.add(&format!("{measure:?}"), Some(measure.measured()), &pairs);
     }
     totals.assert_none_has_grown(FAILED_SEEDS);
-    let broken = all.iter().filter(|(_, one)| !one.outcome.has_few_logins());
-    seeds.assert_none_fails(&broken.map(|(seed, _)| *seed).collect());
     if seeds.selection == Selection::Fixed {
         assert_each_rule_has_acted(&all);
     }

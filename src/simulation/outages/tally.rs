@@ -28,7 +28,7 @@ pub(super) enum Measure {
 
 impl Measure {
     /// `None`: the total is only printed. A client that waits longer for a broker is refused later,
-    /// and each of its attempts that gets there has a will, so these are the price of fewer losses.
+    /// which is the price of fewer losses.
     pub(super) const fn measured(self) -> Option<Measured> {
         Some(match self {
             Self::LostLogins => Measured::new(0.735, 11.65, 38),
@@ -38,11 +38,11 @@ impl Measure {
                 Measured::new(1.512, 2.01, 66).because("given-up attempts wait for a broker")
             }
             Self::WrongPasswords => Measured::new(0.908, 1.09, 24),
-            Self::Logins
-            | Self::SecondsUntilRefusals
-            | Self::Messages
-            | Self::LateConnects
-            | Self::Wills => return None,
+            Self::Wills => Measured::new(1.479, 26.38, 247)
+                .because("each attempt that reaches a broker has a will"),
+            Self::Logins | Self::SecondsUntilRefusals | Self::Messages | Self::LateConnects => {
+                return None;
+            }
         })
     }
 }
