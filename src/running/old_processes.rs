@@ -11,7 +11,8 @@ use super::pool_set::PoolSet;
 use super::predecessors::Predecessors;
 use super::socket_table;
 use parking_lot::Mutex;
-use rustix::time::{ClockId, clock_gettime};
+use procfs::FromRead as _;
+use procfs::process::Stat;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -152,9 +153,9 @@ impl OldProcesses {
         let addrs: Vec<_> = self.listeners.load().iter().map(|listener| listener.addr).collect();
         let closes_before = self.own_closes();
         let reading = tokio::task::spawn_blocking(move || {
-            let began = clock_gettime(ClockId::ThreadCPUTime);
+            let began = thread_cpu_time();
             let all = socket_table::count_accepted(&addrs);
-            (all, (clock_gettime(ClockId::ThreadCPUTime) - began).try_into().unwrap_or_default())
+            (all, thread_cpu_time().saturating_sub(began))
         });
         let (all, cpu_time) =
             reading.await.unwrap_or_else(|error| (Err(io::Error::other(error)), Duration::ZERO));
@@ -177,6 +178,14 @@ impl OldProcesses {
         totals.retain(|total| listeners.iter().any(|active| active.settings.name == total.name));
         totals.iter().map(|total| total.open).sum()
     }
+}
+
+/// Not by rustix's `clock_gettime`: its search for the vDSO crashes under valgrind, which counts the
+/// instructions. Without /proc, there is no table of sockets either.
+fn thread_cpu_time() -> Duration {
+    let stat = Stat::from_file("/proc/thread-self/stat");
+    let ticks = stat.map_or(0, |stat| stat.utime + stat.stime);
+    Duration::from_millis(ticks * 1000 / procfs::ticks_per_second())
 }
 
 #[derive(Debug)]
