@@ -14,9 +14,9 @@ def sections(stages: list[Stage]) -> list[str]:
 RELEASE = [
     _stage("shipped", "debug releases optimised crates long", "systemd-image build-arm64 oldest fuzz"),
     # The machine's load does not change these results.
-    _stage("untimed imports chains instructions syscalls", "deploy guide page simulations"),
+    _stage("simulations syscalls", "untimed imports chains deploy guide page"),
     # In real time.
-    _stage("packages neighbours timed acceptance compare outages arm64 compose containers emqx"),
+    _stage("instructions packages neighbours timed acceptance compare outages arm64 compose containers emqx"),
 ]
 
 WEEKLY = [

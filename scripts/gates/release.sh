@@ -91,11 +91,6 @@ run_syscalls() {
     ./scripts/testbed.sh bench --only 'syscalls-*' --contenders tidegate --rounds 1 --check --out "$debug/../cost"
 }
 
-run_instructions() {
-    binaries
-    ./scripts/testbed.sh instructions --check "$TIDEGATE"
-}
-
 # acceptance OPTION OF PYTEST...: runs acceptance tests, those of a mixed tier with the last release.
 acceptance() {
     binaries
@@ -139,6 +134,12 @@ run_chains() {
 }
 
 # The sections in real time.
+
+# The count for a connection depends on the order of the wake-ups.
+run_instructions() {
+    binaries
+    ./scripts/testbed.sh instructions --check "$TIDEGATE"
+}
 
 # The files of a release, and then its Debian package under systemd.
 run_packages() {
