@@ -583,22 +583,24 @@ async fn a_drain_outlives_eight_days_without_power_and_reaches_a_member_without_
     let (brokers, pool) = fakes(2).await;
     let mut tier = Tier::start(&pool, 2).await;
     tier.command(0, &["drain", &brokers[0].addr().to_string()]).await;
-    let [file, other] =
-        ["lb-0", "lb-1"].map(|name| tier.folder.path().join(format!("{name}.orders.json")));
-    wait::until("the drain is stored", || file.exists() && other.exists()).await;
+    let files = [0, 1, 2].map(|index| tier.folder.path().join(format!("lb-{index}.orders.json")));
+    wait::until("the drain is stored", || files.iter().all(|file| file.exists())).await;
     for index in 0..3 {
         tier.kill(index);
     }
-    let mut stored: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    let file = &files[0];
+    let mut stored: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
     for time in ["/saved_ms", "/orders/0/word/stamp_ms"] {
         let time = stored.pointer_mut(time).unwrap();
         *time = (time.as_u64().unwrap() - 8 * 86_400_000).into();
     }
-    std::fs::remove_file(&file).unwrap();
-    std::fs::remove_file(&other).unwrap();
+    // An instance also reads the files of others in its folder.
+    for file in &files {
+        std::fs::remove_file(file).unwrap();
+    }
     tier.spawn(1, |_| {});
     tier.wait_eligible(1, 2).await;
-    std::fs::write(&file, stored.to_string()).unwrap();
+    std::fs::write(file, stored.to_string()).unwrap();
     tier.spawn(0, |_| {});
     for index in 0..2 {
         tier.wait_eligible(index, 1).await;
