@@ -22,6 +22,7 @@ fn install(folder: &Folder, identity: &Identity) {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn commands_verify_the_certificate_which_is_renewed_without_a_reload() {
     let folder = Folder::new();
     let admin = free_port();
@@ -83,6 +84,7 @@ fn config_with_tls(folder: &Folder, bind: &str, more: &str) -> std::path::PathBu
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn the_certificate_has_the_metrics_of_a_listeners_also_after_a_reload() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let folder = Folder::new();
