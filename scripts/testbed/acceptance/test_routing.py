@@ -102,9 +102,8 @@ async def test_empty_after_moves_the_clients_while_the_others_have_room(bed, hol
         await until_endpoint(tier[0], C, lambda view: "not emptied: max_connections" in view["why"])
         await throughout(3, lambda: devices.connects == 9)
 
-        for member in tier:
-            member.write_config(member.config.read_text().replace("max_connections = 4\n", ""))
-            await member.command("reload")
+        # Unlike a reload, an order changes the limit of all instances at once.
+        await tier[0].command("max", f"{A}:1883", "9")
         await eventually(lambda: counts(tier[0]), lambda found: found[2] == 0 and sum(found) == 9)
         moved = await eventually(lambda: devices.connects - 9, lambda count: count == 3)
         held = moved if holds else 0
