@@ -29,5 +29,6 @@ WEEKLY = [
     _stage("kubernetes kubernetes-ipv6"),
     # These mostly wait, and those after them need the cores.
     _stage("names", "incidents libraries split", "everyday soak", "acme"),
+    _stage("full-acceptance"),
     _stage("demo devices resumption lookups training compare closes separate fairness storm scale distance emqx-starts memory ports flood"),
 ]

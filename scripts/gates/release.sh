@@ -169,8 +169,8 @@ run_arm64() {
     in_real_time ./scripts/package/test-release.sh --arm64 --binary "$binary"
 }
 
-# The tests that `untimed` leaves out. Their full sizes are a measurement: scripts/testbed.sh acceptance.
-run_acceptance() { each acceptance_with "timed and not alone" alone full; }
+# The tests that `untimed` leaves out, except those that only have a full size.
+run_acceptance() { each acceptance_with "timed and not alone" alone; }
 
 acceptance_with() {
     local options=()

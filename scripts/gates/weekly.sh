@@ -103,6 +103,8 @@ run_split() {
     isolated split
 }
 
+run_full-acceptance() { acceptance_with full; }
+
 run_demo() { in_real_time cargo demo --once; }
 
 run_closes() { testbed compare closes 1 "$(seeds 2)"; }
