@@ -33,8 +33,9 @@ from .script import (
 )
 from .stream import Transport
 
-# Both tiers probe every 2 s and, after one success, again after 0.5 s. With jitter they have a broker back within 2.75 s.
-BROKER_BACK_S = 3.5
+# Both tiers probe every 2 s and, after a success, every 0.5 s. With jitter, HAProxy has a broker back within 2.75 s. tidegate lets it
+# answer for 3 s, and so needs up to 5.75 s.
+BROKER_BACK_S = 6.5
 # With a full listen queue, a check fails only by its timeout. HAProxy needs up to 9 s for three of them, and tidegate less.
 BROKER_DOWN_S = 10.0
 # After that time, a listener stays suspended for longer than tidegate's `on_down_grace` of 10 s.

@@ -20,8 +20,11 @@ Only tidegate gets the exceptions, and the output has a line for each use:
   old. A client whose CONNECT that broker received is never excused.
 - A wait may be 20 ms longer in a tier of several instances, which agree on the brokers by claims.
 - A wait may be 1 s longer in a burst above `join_rate` to a broker that had less than 80 % of its share.
+- After a kill, that broker's part of the clients may wait 3 s longer, because it keeps its turn. All of them have a password.
 - An attempt may cause two logins if the first broker closed without a CONNACK.
 - With zones, a broker may have up to 5 % more than its share, as `above` permits.
+
+Not compared: the 3 s for which a returning broker has to answer. Clients arrive when both tiers use it (`BROKER_BACK_S` in `generator`).
 """
 
 import enum
@@ -35,6 +38,9 @@ from .balance import Balance, Diverted
 CLAIM_S = 0.02
 JOIN_RATE, JOIN_WAIT_S = 1000, 1.0
 SILENT_AFTER_S = 5.0
+TURN_WAIT_S = 3.0
+# So many more clients than its part can get the turn of a stopped broker at one instance.
+TURNS_ROUNDED = 2
 # The rate of a burst is measured over this time. Over a shorter one, any few clients that come together would exceed `join_rate`.
 BURST_S = 0.05
 # A broker is clearly emptier if it lacks this fraction of its share.
@@ -60,6 +66,7 @@ class Allowance(enum.Enum):
     CLAIM = "exception: a claim"
     JOIN_RATE = "exception: join_rate"
     SILENCE = "exception: later clients avoid a silent broker"
+    TURN = "exception: a stopped broker keeps its turn"
     SECOND_BROKER = "exception: one more broker after a close without a CONNACK"
     ZONES = "exception: zones.above"
 
@@ -153,6 +160,8 @@ class Outcomes:
     stall: Stall | None = None
     # For how long no instance ran, and the clients' pause before their next attempt.
     outage_s: float = 0.0
+    # The part of the new clients that a broker was due when it was killed.
+    killed_part: float = 0.0
 
     def wait_s(self, percent: int) -> float:
         return percentile([wait.seconds for wait in self.waits], percent)
@@ -275,17 +284,28 @@ class Comparison:
         reference_waits_s = [wait.seconds for wait in reference_waits]
         reference_s = bound_s = percentile(reference_waits_s, percent)
         allowances = {Allowance.LAG: max(own_lag_s, self.reference.lag_s), Allowance.OUTAGE: self.reference.outage_s - reference_s}
-        if stall := self.candidate.stall:
-            # The reference's percentile, had so many more of its clients waited for the whole stall.
-            unlucky_s = sorted(reference_waits_s)
-            for allowance, attempts in self._more_at_stalled_broker().items():
-                count = min(attempts, len(unlucky_s))
-                unlucky_s = sorted(unlucky_s[count:] + [stall.wait_s] * count)
-                allowances[allowance] = percentile(unlucky_s, percent) - bound_s
-                bound_s = max(bound_s, percentile(unlucky_s, percent))
+        # The reference's percentile, had so many more of its clients waited for so long.
+        unlucky_s = sorted(reference_waits_s)
+        for allowance, (clients, wait_s) in self._longer_waits(len(waits)).items():
+            count = min(clients, len(unlucky_s))
+            unlucky_s = sorted(unlucky_s[count:] + [wait_s] * count)
+            allowances[allowance] = percentile(unlucky_s, percent) - bound_s
+            bound_s = max(bound_s, percentile(unlucky_s, percent))
         allowances[Allowance.CLAIM] = CLAIM_S if self.instances > 1 else 0.0
         allowances[Allowance.JOIN_RATE] = JOIN_WAIT_S if self._has_burst_at_emptier_broker() else 0.0
         return self._limit(what, value_s, reference_s, allowances)
+
+    def _longer_waits(self, clients: int) -> dict[Allowance, tuple[int, float]]:
+        """Returns how many of the candidate's clients may wait for a broker that does not serve them, and for how long."""
+        longer = {}
+        if stall := self.candidate.stall:
+            longer = {allowance: (attempts, stall.wait_s) for allowance, attempts in self._more_at_stalled_broker().items()}
+        if part := self.reference.killed_part:
+            turns = math.ceil(part * clients) + TURNS_ROUNDED * self.instances
+            # The candidate may have more clients than the reference, or fewer.
+            turns = math.ceil(turns * len(self.reference.waits) / max(1, clients))
+            longer[Allowance.TURN] = (turns, self.reference.wait_s(100) + TURN_WAIT_S)
+        return longer
 
     def _more_at_stalled_broker(self) -> dict[Allowance, int]:
         """Returns how many more attempts than the reference the candidate may have sent to a stalled broker.

@@ -48,6 +48,7 @@ class Player:
         self._outage_began = self._outage_s = 0.0
         # Since the previous check.
         self._stall: StallBroker | None = None
+        self._killed_part = 0.0
         # As of the previous check.
         self._checked_at = 0.0
         self._connected: set[Attempt | None] = set()
@@ -66,6 +67,8 @@ class Player:
             case Pause(seconds):
                 await asyncio.sleep(seconds)
             case KillBroker(broker):
+                weights = self._balance().weights
+                self._killed_part = weights[broker] / sum(weights)
                 site.kill_broker(broker)
             case StartBroker(broker):
                 await site.start_broker(broker)
@@ -145,10 +148,11 @@ class Player:
             bursts=[largest_burst(each for each in entries.values() if each.broker == node.number) for node in site.nodes],
             stall=self._measure_stall(self._stall) if self._stall else None,
             outage_s=self._outage_s,
+            killed_part=self._killed_part,
         )
         self._connected = {client.attempt for client in site.clients if client.broker is not None}
         self._wrong_presence, self._acknowledged = wrong_presence, acknowledged
-        self._checked_at, self._outage_s, self._stall = time.monotonic(), 0.0, None
+        self._checked_at, self._outage_s, self._stall, self._killed_part = time.monotonic(), 0.0, None, 0.0
         return outcomes
 
     def _attempts(self, client: Client) -> list[Attempt]:

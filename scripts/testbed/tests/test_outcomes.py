@@ -159,6 +159,17 @@ def test_join_rate_excuses_a_second_only_in_a_burst_at_an_emptier_broker() -> No
     assert not is_excused([0, 0, 0], [300, 300, 300], 1.1)
 
 
+def test_only_the_part_of_a_killed_broker_may_wait_for_its_turn_and_only_for_3_s() -> None:
+    killed = replace(LEVEL, killed_part=1 / 3)
+    reference = waited((300, 0.5), outcomes=killed)
+    turns = waited((200, 0.5), (100, 3.5), outcomes=killed)
+    tail = ["wait in s: p99", "wait in s: longest"]
+    assert not findings(turns, reference)
+    assert findings(turns, waited((300, 0.5))) == findings(turns, reference, is_control=True) == tail
+    assert findings(waited((200, 0.5), (100, 3.6), outcomes=killed), reference) == tail
+    assert findings(waited((140, 0.5), (160, 3.5), outcomes=killed), reference) == ["wait in s: p50"]
+
+
 def test_a_second_haproxy_gets_no_exception() -> None:
     assert findings(waited((10, 0.119)), waited((10, 0.1)), is_control=True) != []
     assert findings(placed([1050, 1050, 900]), placed([1000, 1000, 1000]), above=0.05, is_control=True) != []
