@@ -18,7 +18,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
-use tidegate_brokers::pool::{PickRequest, Pool, Settings};
+use tidegate_brokers::pool::{PickOutcome, PickRequest, Pool, ReportedClient, Settings, Suspects};
 use tidegate_relay::listener::{
     self, ConnectionLimit, ListenerLimits, ListenerProtocol, SourceLimits,
 };
@@ -29,6 +29,7 @@ use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::{PoolEvent, ProbeResult};
 use tidegate_tier::health::probe_verdict::Thresholds;
 use tidegate_tier::health::snapshot::EndpointState;
+use tidegate_tier::joining::report::{AttemptFault, AttemptReport, AttemptResult};
 
 const THREADS: [usize; 5] = [1, 2, 4, 8, 16];
 const ENDPOINTS: u8 = 100;
@@ -88,9 +89,26 @@ fn connect(
     let admitted = limits.admit(client, connection_limit.try_acquire().expect("there is room"));
     let request =
         PickRequest { excluded: &[], source: client, route_key: None, allows_last_resort: false };
-    let picked = pool.pick(Instant::now(), &request).expect("all are eligible");
-    let (mut slot, _) = std::hint::black_box(picked);
-    slot.answered(Duration::from_millis(1), true, None, tidegate_runtime::clock::now());
+    let started = Instant::now();
+    let picked = std::hint::black_box(pool.try_pick(started, &request, false));
+    let slot = match picked.expect("all are eligible") {
+        PickOutcome::Now(slot, endpoint) => {
+            let took = Duration::from_millis(1);
+            let report = AttemptReport {
+                endpoint,
+                started,
+                took,
+                result: AttemptResult::Accepted,
+                fault: AttemptFault::Unknown,
+                is_failed_login: false,
+                login_took: Some(took),
+            };
+            let client = ReportedClient { address: client, id: None, credentials: None };
+            slot.report(&report, client, &mut Suspects::default())
+        }
+        PickOutcome::Queued(_) | PickOutcome::Claimed(_) => None,
+    };
+    let slot = slot.expect("no client waits");
     (slot, admitted.expect("all may come"))
 }
 

@@ -19,14 +19,13 @@ use tidegate_relay::goodbye::Partings;
 use tidegate_relay::relay::socketless::{
     SocketlessConnection, SocketlessListener, SocketlessPool, WILL_PROPAGATION,
 };
-use tidegate_relay::relay::{
-    AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
-};
+use tidegate_relay::relay::{AttemptFailure, BrokerAnswer, BrokerLink, Dialer, KeepAlive};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::balance::WAIT_MAX;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
-use tidegate_tier::joining::client::SentAhead;
+use tidegate_tier::joining::client::{ClientEnd, SentAhead};
+use tidegate_tier::joining::join::Verdict;
 use tidegate_wire::mqtt::{Decoded, decode_connect};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -282,11 +281,11 @@ impl Dialer for SimulatedDialer<'_> {
         let verdict = match login.answer().await {
             Answer::Accepted(side) => {
                 link.side = Some(side);
-                BrokerVerdict::Accepted
+                Verdict::Accepted
             }
             Answer::Refused(Refusal::Connack(code @ (BAD_PASSWORD | NOT_AUTHORIZED))) => {
                 self.world.brokers.lock().denials.push((now_ms(), self.link.device));
-                BrokerVerdict::LoginDenied(code)
+                Verdict::LoginDenied(code)
             }
             Answer::Refused(Refusal::Connack(code)) => {
                 let kind = ConnectFailure::ConnackUnavailable(code);

@@ -35,7 +35,7 @@ const LAYERS: [&[&str]; 13] = [
 
 /// Parts of a folder that import each other, because together they implement one type or one
 /// parser. No other cycle is allowed, and these may only shrink.
-const CYCLES: [(&str, &[&str]); 8] = [
+const CYCLES: [(&str, &[&str]); 7] = [
     ("cli::output", &["cell", "clients"]),
     ("closing", &["closer", "level", "removed_pool", "selection"]),
     ("config", &["context", "key", "parse", "resolve", "table", "value"]),
@@ -45,7 +45,6 @@ const CYCLES: [(&str, &[&str]); 8] = [
         "pool",
         &["actor", "claims", "fallback", "handle", "late_answers", "settings", "slot", "turns"],
     ),
-    ("relay::connect", &["attempt", "comeback", "search"]),
     ("relay::forward", &["direction", "gate"]),
 ];
 

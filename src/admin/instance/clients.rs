@@ -18,13 +18,14 @@ use tidegate_api::clients::{
 };
 use tidegate_brokers::pool::client_id_conflicts::OtherClient;
 use tidegate_relay::listener::WorkerSlot;
+use tidegate_relay::relay::ConnectionView;
 use tidegate_relay::relay::busiest::ConnectStats;
 use tidegate_relay::relay::refusals::RefusalSummary;
-use tidegate_relay::relay::{ConnectionView, FailedAttempt};
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::clock::now;
 use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::joining::report::FailedAttempt;
 use tidegate_tier::problems::facts::NAMES_MAX;
 use tidegate_tier::problems::shortened;
 use tidegate_tier::sort::SharedSort as _;

@@ -33,7 +33,8 @@ pub(super) struct ClaimQueue {
 
 /// A client's position in a claim. A client that gives up still gets its endpoint, which is
 /// released at once.
-pub(super) struct ClaimedPick(oneshot::Receiver<PickResult>);
+#[derive(Debug)]
+pub struct ClaimedPick(oneshot::Receiver<PickResult>);
 
 impl ClaimQueue {
     /// Adds a client to the queue. Call it while the picker that has counted the client is locked,

@@ -13,6 +13,7 @@ use tidegate_runtime::clock::now;
 use tidegate_tier::event::ClientKey;
 use tidegate_tier::health::fallback::{FallbackPhase, FallbackState, FallbackTimes, PoolHealth};
 use tidegate_tier::health::unserved::{ClientRequest, REPORT_INTERVAL, UnservedCause};
+use tidegate_tier::joining::report::FallbackReport;
 use tokio::sync::Notify;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,29 +44,23 @@ pub struct Fallback {
 }
 
 /// A client's request for a broker of a pool that has a fallback.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct BrokerRequest<'a> {
     fallback: &'a Fallback,
     client: ClientRequest,
 }
 
 impl BrokerRequest<'_> {
-    /// A broker has accepted the client.
-    pub fn served(&self) {
-        self.fallback.state.lock().record_served(now());
-    }
-
-    /// Records that a broker has denied the client's login. Returns whether the client goes to the
-    /// fallback pool instead. It does while the fallback is on, because the client was then only
-    /// sent here to test whether this pool works again.
-    pub fn record_denial(&self) -> bool {
-        self.fallback.state.lock().record_denied(now());
-        self.fallback.takes_over()
-    }
-
-    /// No broker has answered. `is_connected`: the client has not closed its sending side.
-    pub fn unserved(&self, cause: UnservedCause, is_connected: bool) {
-        self.fallback.state.lock().record_unserved(self.client, cause, is_connected, now());
+    /// Records how the client has fared.
+    pub fn report(&self, report: FallbackReport) {
+        let mut state = self.fallback.state.lock();
+        match report {
+            FallbackReport::Served => state.record_served(now()),
+            FallbackReport::Denied => state.record_denied(now()),
+            FallbackReport::Unserved { cause, is_connected } => {
+                state.record_unserved(self.client, cause, is_connected, now());
+            }
+        }
     }
 
     /// Whether the fallback is about to begin, unless a broker answers. The client should wait for
@@ -96,7 +91,10 @@ impl BrokerRequest<'_> {
             tokio::select! {
                 biased;
                 () = changed => {}
-                () = sleep(REPORT_INTERVAL) => self.unserved(UnservedCause::Waiting, is_connected()),
+                () = sleep(REPORT_INTERVAL) => {
+                    let (cause, is_connected) = (UnservedCause::Waiting, is_connected());
+                    self.report(FallbackReport::Unserved { cause, is_connected });
+                }
             }
         }
     }

@@ -78,9 +78,9 @@ pub struct Pool {
     pub(super) blocked: Mutex<Option<(Instant, ConnectFailure)>>,
     service: Mutex<PoolService>,
     served: Mutex<FormerClients>,
-    logins: Mutex<LoginWatch>,
+    pub(super) logins: Mutex<LoginWatch>,
     pub(super) sources: Arc<SourceAddresses>,
-    intake: Intake,
+    pub(super) intake: Intake,
     handshakes: Intake,
     source_limiter: Arc<SourceLimiter>,
     /// Keeps the connections of one client id in order.
@@ -88,7 +88,7 @@ pub struct Pool {
     /// What clients have asked the probes.
     pub api_checks: Arc<ApiChecks>,
     /// The brokers that have just stopped.
-    pub stops: Mutex<StopSigns>,
+    pub(super) stops: Mutex<StopSigns>,
     /// The brokers that have lost their clients and left DNS.
     pub departures: Mutex<Departures>,
     /// Finds the endpoints that are slower than the others.
@@ -117,17 +117,6 @@ impl Pool {
         if let Some(credentials) = credentials {
             self.served.lock().record_login(credentials, at);
         }
-    }
-
-    /// Records a successful login for `failing_logins`: a broker has accepted a client before that
-    /// client gave up.
-    pub fn record_login(&self, at: Instant) {
-        self.logins.lock().record_accepted(at);
-    }
-
-    /// A client has given up, or was refused with any code, this long `after` its CONNECT was sent.
-    pub fn record_failed_login(&self, after: Duration) {
-        self.logins.lock().record_failed(after, tidegate_runtime::clock::now());
     }
 
     /// Whether most logins keep failing after a wait.
@@ -359,22 +348,6 @@ impl Pool {
     pub fn record_resumption(&self) {
         const CHEAPER: f64 = 0.8;
         self.handshakes.refund(CHEAPER);
-    }
-
-    /// Records how long an endpoint took to accept a client. In a storm (`is_calm` is false) the
-    /// time is not compared with other endpoints.
-    pub(super) fn record_answer(&self, endpoint: EndpointId, latency: Duration, is_calm: bool) {
-        self.intake.record_answer(Some(latency));
-        if is_calm {
-            self.comparison.record_answer(endpoint, latency);
-        }
-    }
-
-    /// Records a failure, which may show adaptive admission how much the brokers can take.
-    pub fn record_overload(&self, failure: ConnectFailure) {
-        if failure.is_busy() || failure.is_slowness() {
-            self.intake.record_answer(None);
-        }
     }
 
     /// Remembers a disconnected client that a broker had accepted: when it reconnects, it has

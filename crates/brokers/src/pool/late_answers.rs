@@ -89,7 +89,7 @@ impl Pool {
     }
 
     /// The endpoint has reacted to a client that has left, so it is not silent.
-    pub fn record_late_answer(&self, endpoint: EndpointId) {
+    pub(super) fn record_late_answer(&self, endpoint: EndpointId) {
         self.picker.lock().record_late_answer(endpoint, now());
         self.wake_all_waiting();
     }
@@ -97,13 +97,14 @@ impl Pool {
     /// Returns when the endpoint has answered another client, or no client would have waited any
     /// longer.
     async fn needs_no_answer(&self, endpoint: EndpointId, sent_at: Instant) {
-        while sent_at.elapsed() < WAIT_MAX && !self.has_answered_since(endpoint, sent_at) {
+        while sent_at.elapsed() < WAIT_MAX && !self.has_answered_since(endpoint, sent_at.into_std())
+        {
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Whether the endpoint has answered any client since then, if only with a refusal.
-    pub fn has_answered_since(&self, endpoint: EndpointId, since: Instant) -> bool {
-        self.picker.lock().has_answered_since(endpoint, since.into_std())
+    pub fn has_answered_since(&self, endpoint: EndpointId, since: std::time::Instant) -> bool {
+        self.picker.lock().has_answered_since(endpoint, since)
     }
 }

@@ -4,8 +4,9 @@
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Instant;
+use tidegate_runtime::clock::now;
 use tidegate_tier::joining::order::{ArrivalOrder, Rank};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The connections of one pool that have published and closed, and have no broker yet.
@@ -44,12 +45,8 @@ impl ClientLine {
         extended_to: Option<Instant>,
     ) -> Option<(CancellationToken, Instant)> {
         let order = self.order.lock();
-        let (has_left, until) = order.predecessor(
-            rank,
-            extended_to.map(Instant::into_std),
-            Instant::now().into_std(),
-        )?;
-        Some((has_left.clone(), until.into()))
+        let (has_left, until) = order.predecessor(rank, extended_to, now())?;
+        Some((has_left.clone(), until))
     }
 }
 

@@ -6,11 +6,12 @@
 //! writer of the snapshot. The rules are in `tidegate_tier::balance` and
 //! `tidegate_tier::health::pool_state`.
 //!
-//! Reading order: `settings`, `handle`, `picking`, `slot`, `claims` and `turns` (one connection),
-//! `actor`, `intake` and `source_limiter` (limits), `line` and `fallback` (outages),
+//! Reading order: `settings`, `handle`, `picking`, `slot`, `attempts`, `claims` and `turns` (one
+//! connection), `actor`, `intake` and `source_limiter` (limits), `line` and `fallback` (outages),
 //! `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`, `collector`.
 
 mod actor;
+mod attempts;
 mod claims;
 pub mod client_id_conflicts;
 mod collector;
@@ -31,6 +32,8 @@ mod tests;
 mod turns;
 mod zones;
 
+pub use attempts::{ReportedClient, Suspects};
+pub use claims::ClaimedPick;
 pub use client_id_conflicts::ClientIdConflicts;
 pub use collector::PoolCollector;
 pub use comparison::Comparison;
@@ -39,14 +42,14 @@ pub use handle::Pool;
 pub use intake::Overloaded;
 pub use late_answers::LateAnswer;
 pub use line::{ClientLine, Place};
-pub use picking::PickError;
 pub use report::{EndpointReport, comparable};
 pub use settings::{
     AdmissionSettings, Affinity, LevelSettings, OnDown, OutlierSettings, Policy, ProxyProtocol,
     Settings, Transport, WsUpstream,
 };
-pub use slot::{Slot, Suspicion};
+pub use slot::Slot;
 pub use source_limiter::SourceLimiter;
 pub use sources::{Lease, PortsUsedUp};
 pub use tidegate_tier::balance::{PickContext, PickReason, PickRequest};
+pub use turns::{PickOutcome, QueuedPick};
 pub use zones::Zones;

@@ -17,8 +17,12 @@ use tokio::sync::Notify;
 /// How often the queues are checked for changes by time alone: the tokens of `join_rate`.
 const TICK: Duration = Duration::from_millis(5);
 
-pub(super) enum PickOutcome {
+/// What a client gets from a pick.
+#[derive(Debug)]
+pub enum PickOutcome {
+    /// The client may connect.
     Now(Slot, EndpointId),
+    /// The client waits for its turn at the endpoint.
     Queued(QueuedPick),
     /// The client waits for a claim, and has no endpoint yet.
     Claimed(ClaimedPick),
@@ -35,14 +39,15 @@ pub(super) struct Turns {
 
 /// Notifies a client of its turn. `turn` is set while the picker is locked, so that a client that
 /// leaves knows how it is counted.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct TurnSignal {
     turn: OnceLock<Turn>,
     notify: Notify,
 }
 
 /// A client's position in the queue, which it leaves when this is dropped.
-pub(super) struct QueuedPick {
+#[derive(Debug)]
+pub struct QueuedPick {
     pool: Arc<Pool>,
     picked: Pick,
     ticket: Ticket,
@@ -67,11 +72,25 @@ impl PickOutcome {
         turns.work.notify_one();
         Self::Queued(QueuedPick { pool, picked, ticket, signal, is_over: false })
     }
+
+    /// Waits for the client's turn, or for the answer to its claim. `None`: the endpoints have
+    /// changed meanwhile, so it has to pick again. Cancel-safe: the counts are corrected.
+    /// `sleep_until` is the caller's timer, because relays have no runtime.
+    pub async fn advance<S: Future<Output = ()>>(
+        self,
+        pool: &Arc<Pool>,
+        sleep_until: impl Fn(tokio::time::Instant) -> S,
+    ) -> Option<Self> {
+        match self {
+            Self::Now(..) => Some(self),
+            Self::Queued(queued) => (queued.turn().await == Turn::Connect).then(|| queued.begin()),
+            Self::Claimed(claimed) => claimed.result(pool, &sleep_until).await.ok(),
+        }
+    }
 }
 
 impl QueuedPick {
-    /// Waits for the client's turn. Cancel-safe.
-    pub(super) async fn turn(&self) -> Turn {
+    async fn turn(&self) -> Turn {
         loop {
             if let Some(turn) = self.signal.turn.get() {
                 return *turn;
@@ -80,9 +99,9 @@ impl QueuedPick {
         }
     }
 
-    pub(super) fn into_slot(mut self) -> (Slot, EndpointId) {
+    fn begin(mut self) -> PickOutcome {
         self.is_over = true;
-        (Slot::new(Arc::clone(&self.pool), &self.picked), self.picked.endpoint)
+        PickOutcome::Now(Slot::new(Arc::clone(&self.pool), &self.picked), self.picked.endpoint)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Writes the access log.
 
 use super::connection::Connection;
-use super::details::{Details, FailedAttempt, TlsVersion};
+use super::details::{Details, TlsVersion};
 use super::end::ConnectionEnd;
 use super::identity::NameField;
 use std::fmt;
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tidegate_brokers::pool::PickReason;
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::log::{self, AccessLine};
+use tidegate_tier::joining::report::FailedAttempt;
 use tidegate_wire::mqtt::code_description;
 use tidegate_wire::websocket::CloseCode;
 

@@ -1,7 +1,7 @@
 //! A connection as operators see it: open, or one of the last that ended.
 
 use super::connection::{Connection, RevocationState};
-use super::details::{ConnectionOrigin, Details, FailedAttempt, TlsVersion};
+use super::details::{ConnectionOrigin, Details, TlsVersion};
 use super::identity::ShownCertificate;
 use super::worker_clock::WorkerClock;
 use crate::goodbye::Holds;
@@ -12,6 +12,7 @@ use tidegate_brokers::pool::{PickContext, PickReason};
 use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::joining::report::FailedAttempt;
 use tidegate_tier::rules::ClientFacts;
 use tidegate_tier::wills::{ClientKeys, WillKey};
 

@@ -14,7 +14,7 @@ use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::admission::source::{Prefixes, SourceKey};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::ends::EndKeys;
-use tidegate_tier::event::ConnectFailure;
+use tidegate_tier::joining::report::FailedAttempt;
 use tidegate_tier::rules::{ClientFacts, NameDoubt};
 use tidegate_tier::wills::{ClientKeys, Tenant, TenantNames, WillKey};
 use tidegate_wire::mqtt::{Connect, Will};
@@ -186,15 +186,6 @@ impl SessionAndWill {
     pub(super) fn will_delay_s(self) -> Option<u32> {
         (self.0 & !Self::SESSION).checked_sub(1)
     }
-}
-
-/// An endpoint that failed a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailedAttempt {
-    /// The endpoint.
-    pub endpoint: EndpointId,
-    /// The kind of failure.
-    pub failure: ConnectFailure,
 }
 
 impl Details {

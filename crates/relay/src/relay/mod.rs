@@ -48,13 +48,11 @@ mod worker_clock;
 pub use abuse_tracker::AbuseTracker;
 pub use admission::{Admission, CountedSource, NameLimitExceeded};
 pub use buffered::BufferBudget;
-pub use connect::dialer::{
-    AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, ClientEnd, Dialer, KeepAlive,
-};
+pub use connect::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, Dialer, KeepAlive};
 pub use connection::RevocationState;
 pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
 pub use context::{LEGACY_RULE, ListenerContext, SniRoutes, ZoneContexts};
-pub use details::{ConnectionOrigin, FailedAttempt};
+pub use details::ConnectionOrigin;
 pub use event_loop::EventLoop;
 pub use identity::ShownCertificate;
 pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, WorkerInbox};

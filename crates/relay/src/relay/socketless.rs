@@ -4,11 +4,11 @@
 use super::buffered::BufferCharge;
 use super::connect::arrival::ClientArrival;
 use super::connect::comeback::ComebackState;
-use super::connect::dialer::{BrokerVerdict, ClientEnd, Dialer, FoundBroker};
+use super::connect::dialer::{Dialer, FoundBroker};
 use super::connect::pending_client::route_key;
 use super::connect::route::may_fall_back;
 use super::connect::search::BrokerSearch;
-use super::connect::searching_client::{SearchState, SearchingClient};
+use super::connect::surroundings::SearchingClient;
 use super::connection::Connection;
 use super::details::ConnectionOrigin;
 use super::forward::layers::TransportLayers;
@@ -16,7 +16,6 @@ use super::registry::ConnectionRegistry;
 use super::settings::Settings;
 use super::worker_clock::WorkerClock;
 use crate::goodbye::{Goodbyes, HeldConnection, HeldSocket, HoldTicket};
-use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +25,8 @@ use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::closing::down::HostReading;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::served::CredentialsKey;
+use tidegate_tier::joining::client::ClientEnd;
+use tidegate_tier::joining::join::Verdict;
 use tidegate_tier::wills::ComebackStage;
 use tidegate_wire::mqtt::{Connect, Framer};
 
@@ -156,12 +157,11 @@ impl SocketlessConnection {
                 route_key: route_key.as_deref(),
                 is_mqtt: true,
                 started: tokio::time::Instant::now(),
-                state: Mutex::new(SearchState::after(&arrival)),
             };
             match BrokerSearch::new(&searcher).run(client_end.clone()).await {
                 Ok(FoundBroker { slot, link, answer, .. }) => {
                     self.connection.set_origin(origin);
-                    return (answer.verdict == BrokerVerdict::Accepted).then_some((slot, link));
+                    return (answer.verdict == Verdict::Accepted).then_some((slot, link));
                 }
                 Err(refusal)
                     if may_fall_back(refusal.end.reason) && pool.fallback().takes_over() => {}

@@ -48,11 +48,6 @@ pub struct Attempts {
     /// The brokers that are full, and so would fail in the next round, too.
     full: Vec<EndpointId>,
     allows_last_resort: bool,
-    /// The open attempt has ended at the check of the broker's API.
-    has_met_closed_api: bool,
-    /// A TCP connect has timed out, as at a broker whose listen queue is full. Its health checks
-    /// fail as well, so the client goes on waiting when the pool has no broker.
-    pub outlasts_stall: bool,
 }
 
 impl Attempts {
@@ -76,7 +71,7 @@ impl Attempts {
     /// on after refused TCP connections.
     pub fn has_next(&self, client: ClientState) -> bool {
         let may_go_on = self.is_waiting(client)
-            || self.pauses == 0 && self.ends.iter().all(|(_, end)| *end == AttemptEnd::TcpRefused);
+            || self.pauses == 0 && self.ends.iter().all(|(_, end)| end.is_closed_port());
         may_go_on && !self.is_over() && self.counted < self.max
     }
 
@@ -93,7 +88,7 @@ impl Attempts {
     /// Whether a broker has refused the TCP connection. The whole cluster may then be stopping, so
     /// with the HTTP check, the client only goes to a broker whose API is still open.
     pub fn has_met_closed_port(&self) -> bool {
-        self.ends.iter().any(|(_, end)| *end == AttemptEnd::TcpRefused)
+        self.ends.iter().any(|(_, end)| end.is_closed_port())
     }
 
     /// Whether the client may wait for the end of an outage. One that a broker has refused gets
@@ -112,26 +107,24 @@ impl Attempts {
         self.allows_last_resort || self.was_refused()
     }
 
-    /// The broker's API has closed, so the attempt ends without a CONNECT. That costs none of the
-    /// client's attempts, because the broker may be working, and its API be back in a moment.
-    pub const fn record_closed_api(&mut self) {
-        self.has_met_closed_api = true;
-    }
-
     /// Records a failed attempt, and the step that follows it.
     pub fn record(&mut self, broker: EndpointId, end: AttemptEnd, step: NextStep) {
         self.ends.push((broker, end));
-        let is_tried = !std::mem::take(&mut self.has_met_closed_api);
         if step == NextStep::RetrySameBroker {
             // Other brokers may be restarting, too, and one of them may be back sooner.
             return self.excluded.retain(|excluded| {
                 let last = self.ends.iter().rfind(|(tried, _)| tried == excluded);
-                last.is_none_or(|(_, end)| *end != AttemptEnd::TcpRefused)
+                last.is_none_or(|(_, end)| !end.is_closed_port())
             });
         }
-        // A refused TCP connection costs only a round trip, so it is free in the first round. When
-        // a zone fails, its dead brokers are the emptiest, and are tried first.
-        self.counted += u32::from(is_tried && (end != AttemptEnd::TcpRefused || self.pauses > 0));
+        self.counted += match end {
+            // The broker may be working, and its API be back in a moment.
+            AttemptEnd::ApiClosed => 0,
+            // It costs only a round trip, so it is free in the first round. When a zone fails, its
+            // dead brokers are the emptiest, and are tried first.
+            AttemptEnd::TcpRefused if self.pauses == 0 => 0,
+            _ => 1,
+        };
         self.excluded.push(broker);
         self.full.extend((end == AttemptEnd::ClosedUnread).then_some(broker));
         match step {
@@ -142,14 +135,15 @@ impl Attempts {
     }
 
     /// Decides how the search goes on if the pool has no broker beside the excluded ones.
-    pub fn record_no_broker(&mut self) -> NoBrokerStep {
+    /// `outlasts_stall`: the client also waits for brokers that are down.
+    pub fn record_no_broker(&mut self, outlasts_stall: bool) -> NoBrokerStep {
         if self.was_refused() {
             self.phase = Phase::Over;
             NoBrokerStep::GiveUp
         } else if !self.allows_last_resort && !self.excluded.is_empty() {
             self.allows_last_resort = true;
             NoBrokerStep::AskAgain
-        } else if self.excluded.len() == self.full.len() && !self.outlasts_stall {
+        } else if self.excluded.len() == self.full.len() && !outlasts_stall {
             NoBrokerStep::GiveUp
         } else {
             NoBrokerStep::Pause(self.next_pause())
@@ -172,7 +166,7 @@ impl Attempts {
 
     /// Gives the brokers another chance, except those that still `hold` a CONNECT of this client.
     /// They would take a second one for a takeover, and publish the will.
-    pub fn next_round(&mut self, hold: impl Iterator<Item = EndpointId>) {
+    pub fn next_round(&mut self, hold: impl IntoIterator<Item = EndpointId>) {
         if self.phase == Phase::Searching {
             self.excluded = self.full.iter().copied().chain(hold).collect();
             self.allows_last_resort = false;
@@ -216,7 +210,7 @@ mod tests {
         attempts.record(endpoint(2), TcpRefused, TryAnotherBroker);
         attempts.record(endpoint(3), ClosedUnread, TryAnotherBroker);
         assert!(attempts.has_next(Connected) && attempts.allows_last_resort());
-        assert_eq!(attempts.record_no_broker(), NoBrokerStep::GiveUp);
+        assert_eq!(attempts.record_no_broker(false), NoBrokerStep::GiveUp);
         assert!(attempts.is_over());
     }
 
@@ -227,8 +221,8 @@ mod tests {
         let mut pauses_ms = Vec::new();
         while attempts.has_next(Connected) {
             attempts.record(endpoint(2), TcpRefused, TryAnotherBroker);
-            assert_eq!(attempts.record_no_broker(), NoBrokerStep::AskAgain);
-            if let NoBrokerStep::Pause(pause) = attempts.record_no_broker() {
+            assert_eq!(attempts.record_no_broker(false), NoBrokerStep::AskAgain);
+            if let NoBrokerStep::Pause(pause) = attempts.record_no_broker(false) {
                 pauses_ms.push(pause.as_millis());
             }
             attempts.next_round(std::iter::empty());
@@ -289,9 +283,8 @@ mod tests {
     fn a_closed_api_costs_no_attempt_in_any_round() {
         let mut attempts = Attempts::new(1);
         for _ in 0..5 {
-            attempts.record_closed_api();
-            attempts.record(endpoint(1), TcpRefused, TryAnotherBroker);
-            while attempts.record_no_broker() == NoBrokerStep::AskAgain {}
+            attempts.record(endpoint(1), AttemptEnd::ApiClosed, TryAnotherBroker);
+            while attempts.record_no_broker(false) == NoBrokerStep::AskAgain {}
             attempts.next_round(std::iter::empty());
             assert!(attempts.has_next(Connected));
         }
@@ -332,7 +325,7 @@ mod tests {
                         fail(&mut attempts, next, if input == 0 { BrokerBusy } else { NoConnack });
                     }
                     (2, Some(next)) => fail(&mut attempts, next, TcpRefused),
-                    (3, _) => drop(attempts.record_no_broker()),
+                    (3, _) => drop(attempts.record_no_broker(false)),
                     (4, _) => attempts.start_over(),
                     _ => attempts.next_round(std::iter::empty()),
                 }
@@ -344,8 +337,7 @@ mod tests {
     #[test]
     fn a_client_goes_on_waiting_for_a_stalled_broker_that_is_down() {
         let mut attempts = Attempts::new(5);
-        assert_eq!(attempts.clone().record_no_broker(), NoBrokerStep::GiveUp);
-        attempts.outlasts_stall = true;
-        assert_eq!(attempts.record_no_broker(), NoBrokerStep::Pause(PAUSE_STEP));
+        assert_eq!(attempts.clone().record_no_broker(false), NoBrokerStep::GiveUp);
+        assert_eq!(attempts.record_no_broker(true), NoBrokerStep::Pause(PAUSE_STEP));
     }
 }

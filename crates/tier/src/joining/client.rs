@@ -5,7 +5,7 @@
 //! that does not learn of its end lets the old CONNECT take over the new session.
 
 use crate::balance::WAIT_MAX;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tidegate_wire::mqtt::EarlyPacket;
 
 /// A client that still wants its answer has closed together with its CONNECT.
@@ -20,17 +20,23 @@ const CONNACK_WAIT: Duration = Duration::from_secs(5);
 pub const LAST_ATTEMPT_AFTER: Duration = Duration::from_secs(8);
 
 /// How far the search for a broker has come.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SearchStage {
     /// The client waits for the end of an outage, or for the pool's `admission`.
-    #[default]
     Queued,
-    /// No broker has a request of this client.
+    /// No broker has the CONNECT.
     Connecting,
-    /// A broker has the request for a WebSocket.
-    AwaitingUpgrade,
-    /// A broker has the CONNECT, which was sent at this time.
-    AwaitingConnack(Instant),
+    /// A broker has the CONNECT.
+    LoggingIn,
+}
+
+/// How a client has closed before its CONNACK.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientEnd {
+    /// The client has gone for certain.
+    Reset,
+    /// The client has closed its sending side, perhaps after further packets.
+    Closed(SentAhead),
 }
 
 /// What a client has sent behind its CONNECT, without waiting for the CONNACK.
@@ -108,13 +114,22 @@ pub enum ClientState {
 }
 
 impl ClientState {
-    /// The state of a client that has closed this long `after` its CONNECT.
-    pub fn closed(sent: SentAhead, after: Duration, stage: SearchStage) -> Self {
+    /// The state of a client that has ended this long `after` its CONNECT.
+    #[must_use]
+    pub fn ended(self, end: ClientEnd, after: Duration, stage: SearchStage) -> Self {
+        match end {
+            ClientEnd::Reset => Self::Gone,
+            _ if self == Self::Published => self,
+            ClientEnd::Closed(sent) => Self::closed(sent, after, stage),
+        }
+    }
+
+    fn closed(sent: SentAhead, after: Duration, stage: SearchStage) -> Self {
         let is_late = after > HALF_CLOSED_WITHIN;
         match stage {
             _ if sent == SentAhead::Publish => Self::Published,
             _ if sent == SentAhead::Requests && !is_late => Self::Published,
-            SearchStage::AwaitingConnack(_) if is_late || sent == SentAhead::Disconnect => {
+            SearchStage::LoggingIn if is_late || sent == SentAhead::Disconnect => {
                 Self::GivenUp(sent)
             }
             _ if is_late || stage == SearchStage::Queued => Self::Gone,
@@ -135,14 +150,12 @@ impl ClientState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::start;
     use ClientState::{GivenUp, Gone, HalfClosed, Published};
     use SentAhead::{Disconnect, Nothing, Other, Publish, Requests};
 
     #[test]
     fn a_close_means_what_its_time_its_packet_and_the_stage_say() {
-        let stages =
-            [SearchStage::Queued, SearchStage::Connecting, SearchStage::AwaitingConnack(start())];
+        let stages = [SearchStage::Queued, SearchStage::Connecting, SearchStage::LoggingIn];
         for (packet, after_ms, expected) in [
             (Nothing, 250, [Gone, HalfClosed, HalfClosed]),
             (Nothing, 251, [Gone, Gone, GivenUp(Nothing)]),

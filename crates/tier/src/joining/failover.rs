@@ -26,6 +26,8 @@ const RESTART_MAX: Duration = Duration::from_secs(10);
 pub enum AttemptEnd {
     /// The broker's host has refused the TCP connection.
     TcpRefused,
+    /// The broker's API has refused a connection, so the broker stops or starts.
+    ApiClosed,
     /// The TCP connect, or the TLS or WebSocket handshake, has timed out.
     ConnectTimeout,
     /// The broker has closed without reading: it is full, or restarts behind a proxy.
@@ -57,7 +59,12 @@ impl AttemptEnd {
 
     /// Whether a broker that restarts fails like this.
     pub const fn may_be_restart(self) -> bool {
-        matches!(self, Self::TcpRefused | Self::ConnectTimeout | Self::ClosedUnread)
+        self.is_closed_port() || matches!(self, Self::ConnectTimeout | Self::ClosedUnread)
+    }
+
+    /// Whether the broker's host has refused a connection.
+    pub const fn is_closed_port(self) -> bool {
+        matches!(self, Self::TcpRefused | Self::ApiClosed)
     }
 
     /// Whether the attempt has ended before a broker read the CONNECT.
@@ -74,6 +81,12 @@ impl AttemptEnd {
             _ => Self::before_connect(failure),
         }
     }
+}
+
+/// Classifies a timeout after a wait. It counts against the broker only if the client's deadline has
+/// left the broker at least half of `timeout`. Otherwise it is a local failure.
+pub fn timed_out(kind: ConnectFailure, timeout: Duration, waited: Duration) -> ConnectFailure {
+    if waited * 2 >= timeout { kind } else { ConnectFailure::Local }
 }
 
 /// Where a client would go if it left its broker.
@@ -155,7 +168,7 @@ pub enum NextStep {
 
 /// Decides what follows a failed attempt. The first arm that matches applies.
 pub fn next_step(end: AttemptEnd, situation: &Situation) -> NextStep {
-    use AttemptEnd::{BrokerBusy, ClosedUnread, ConnectTimeout, Reset, SetupFailed, TcpRefused};
+    use AttemptEnd::{BrokerBusy, Reset};
     let may_retry = !situation.was_refused;
     match end {
         _ if may_retry && situation.unreachable_for < patience(end, situation) => {
@@ -168,7 +181,7 @@ pub fn next_step(end: AttemptEnd, situation: &Situation) -> NextStep {
         }
         _ if situation.destination == Destination::WithoutSession => NextStep::EndSearch,
         // No broker has read the CONNECT, so another attempt costs no login.
-        TcpRefused | ConnectTimeout | ClosedUnread | SetupFailed => NextStep::TryAnotherBroker,
+        _ if end.is_unread() => NextStep::TryAnotherBroker,
         // The broker may be full, or the client may be over a quota on every node. One more broker
         // tells these apart. Further logins would make EMQX ban the device for flapping.
         Reset | BrokerBusy if may_retry && situation.has_retry_budget => NextStep::TryOneMoreBroker,
@@ -181,13 +194,15 @@ pub fn next_step(end: AttemptEnd, situation: &Situation) -> NextStep {
 /// For how long clients wait for a broker that fails like this, in case it only restarts. The wait
 /// also ends when the health checks find the broker down, but those may not see what fails.
 fn patience(end: AttemptEnd, situation: &Situation) -> Duration {
-    use AttemptEnd::{ClosedUnread, ConnectTimeout, Reset, TcpRefused};
+    use AttemptEnd::{ApiClosed, ClosedUnread, ConnectTimeout, Reset, TcpRefused};
     use Destination::{Backup, WithoutSession};
     let longest = situation.join_timeout / 2;
     match (situation.destination, end) {
-        (WithoutSession, TcpRefused | ConnectTimeout) => Duration::MAX,
+        (WithoutSession, TcpRefused | ApiClosed | ConnectTimeout) => Duration::MAX,
         (Backup, _) if situation.restart_time.is_zero() => Duration::ZERO,
-        (Backup, TcpRefused | ConnectTimeout) | (WithoutSession, ClosedUnread) => longest,
+        (Backup, TcpRefused | ApiClosed | ConnectTimeout) | (WithoutSession, ClosedUnread) => {
+            longest
+        }
         // If this lasts longer than a restart, the broker is full, which backups are for.
         (Backup, ClosedUnread) => longest.min(situation.restart_time),
         // A broker that crashes resets the connections in its listen queue.

@@ -173,7 +173,7 @@ impl World {
         };
         let mut result = process.picker.pick_or_claim(now, &request);
         if matches!(result, Err(PickRefusal::Excluded)) {
-            // As in `relay::connect::search`: all good endpoints have failed this client.
+            // As in `joining::join`: all good endpoints have failed this client.
             let request = PickRequest { allows_last_resort: true, ..request };
             result = process.picker.pick_or_claim(now, &request);
         }
@@ -440,7 +440,7 @@ impl World {
         self.retry_waiting(instance);
     }
 
-    /// Like `relay::connect::attempt`, for a client whose endpoint hangs.
+    /// Like `joining::join`, for a client whose endpoint hangs.
     fn wait_for_answer(&mut self, at: usize, serial: u64) {
         let timeout = self.setup.connack_timeout;
         let Some(connection) = self.clients.get(at, serial) else {

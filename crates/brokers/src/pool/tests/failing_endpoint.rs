@@ -14,14 +14,8 @@ where
         tokio::time::sleep(Duration::from_millis(2)).await;
         let pool = Arc::clone(&fixture.pool);
         clients.spawn(async move {
-            let deadline = Instant::now() + Duration::from_secs(20);
-            let (mut slot, endpoint) =
-                pool.pick_until(&request(), deadline, sleep_until).await.unwrap();
-            if endpoint == id(1) {
-                return at_first(slot).await;
-            }
-            slot.established();
-            Some(slot)
+            let slot = pick_in_turn(&pool).await;
+            if slot.endpoint() == id(1) { at_first(slot).await } else { Some(slot.accepted()) }
         });
     }
     clients.join_all().await;
@@ -32,7 +26,7 @@ async fn an_endpoint_that_never_answers_gets_an_eighth_of_its_share_after_five_s
  {
     let fixture = Fixture::up(3, settings()).await;
     let wait = |slot: Slot| async move {
-        slot.record_unanswered(Instant::now());
+        slot.unanswered();
         Some(slot)
     };
     run(&fixture, wait).await;
@@ -61,12 +55,13 @@ async fn refusals_from_the_last_moment_of_an_outage_eject_no_endpoint_that_has_a
     let fixture = Fixture::up(2, settings()).await;
     let excluded = [id(2)];
     let request = PickRequest { excluded: &excluded, ..request() };
-    let first = || fixture.pool.pick(Instant::now().into_std(), &request).unwrap().0;
-    let refused = [0; 20]
-        .map(|_| first().suspected(ConnectFailure::ConnackUnavailable(0x88), Instant::now()));
+    let first = || pick_now(&fixture.pool, &request).unwrap();
+    let busy = ConnectFailure::ConnackUnavailable(0x88);
+    let refused = [0; 20].map(|_| first().fail_with(busy, AttemptFault::Unknown, Instant::now()));
     tokio::time::sleep(Duration::from_millis(1)).await;
-    first().established();
-    refused.into_iter().flatten().for_each(Suspicion::confirm);
+    for mut suspects in refused {
+        first().accepted_after(Duration::ZERO, &mut suspects);
+    }
     settle().await;
     assert_eq!(fixture.states(), ["up", "up"]);
 }
@@ -89,18 +84,21 @@ async fn connects_that_time_out_after_a_short_outage_eject_an_endpoint_only_once
             if ms >= outage_ms && rng.u8(..10) > 0 {
                 continue;
             }
-            let request = PickRequest { excluded: &[id(2)], ..request() };
+            let (usual, excluded) = (request(), [id(2)]);
             let (started, retry_ms) = (Instant::now(), rng.u64(1..100));
-            match fixture.pool.pick(started.into_std(), &request) {
-                Ok((slot, _)) if ms < outage_ms => {
+            match pick_now(&fixture.pool, &PickRequest { excluded: &excluded, ..usual }) {
+                Ok(slot) if ms < outage_ms => {
+                    let pool = Arc::clone(&fixture.pool);
                     clients.spawn(async move {
                         sleep_ms(2000).await;
-                        let suspicion = slot.suspected(ConnectFailure::DialTimeout, started);
+                        let failure = ConnectFailure::DialTimeout;
+                        let mut suspects = slot.fail_with(failure, AttemptFault::Unknown, started);
                         sleep_ms(retry_ms).await;
-                        suspicion.unwrap().confirm();
+                        let other = pick_now(&pool, &PickRequest { excluded: &[id(1)], ..usual });
+                        other.unwrap().accepted_after(Duration::ZERO, &mut suspects);
                     });
                 }
-                Ok((mut slot, _)) => slot.established(),
+                Ok(slot) => drop(slot.accepted()),
                 Err(_) => {}
             }
         }
@@ -139,12 +137,12 @@ async fn a_retry_goes_to_no_endpoint_that_is_down_cut_off_or_not_yet_in_its_clus
 async fn only_a_late_answer_ends_a_silence_and_a_close_frees_the_watch() {
     let fixture = Fixture::up(1, settings()).await;
     for (is_answered, expected) in [(false, "half_open"), (true, "up")] {
-        let (slot, sent_at) = (fixture.pick().unwrap(), Instant::now());
+        let (slot, sent_at) = (fixture.pick().unwrap(), now());
         let answer = async move {
             tokio::time::sleep(Duration::from_secs(6)).await;
             is_answered
         };
-        slot.record_unanswered(sent_at);
+        slot.unanswered();
         slot.watch_for_late_answer(sent_at, || Box::pin(answer));
         drop(slot);
         tokio::time::sleep(Duration::from_secs(7)).await;

@@ -7,22 +7,16 @@ async fn a_burst_is_level_right_after_an_endpoint_was_slow_at_four_clients_a_sec
     let fixture = Fixture::up(3, settings()).await;
     let mut slots = Vec::new();
     for _ in 0..120 {
-        let mut slot = fixture.pick().unwrap();
-        slot.answered(
-            Duration::from_millis(if slot.endpoint() == id(3) { 2000 } else { 5 }),
-            true,
-            None,
-            tidegate_runtime::clock::now(),
-        );
-        slots.push(slot);
+        let slot = fixture.pick().unwrap();
+        let took = Duration::from_millis(if slot.endpoint() == id(3) { 2000 } else { 5 });
+        slots.push(slot.accepted_after(took, &mut Suspects::default()));
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
     assert_eq!(fixture.states(), ["up", "up", "degraded"]);
     // The burst ends before the next evaluation is due.
     for _ in 0..300 {
-        let mut slot = fixture.pick().unwrap();
-        slot.answered(Duration::from_millis(5), true, None, tidegate_runtime::clock::now());
-        slots.push(slot);
+        let slot = fixture.pick().unwrap();
+        slots.push(slot.accepted_after(Duration::from_millis(5), &mut Suspects::default()));
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(fixture.states(), ["up"; 3]);

@@ -3,11 +3,12 @@
 
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Instant;
 use tidegate_brokers::pool::{ClientLine, Place, Pool};
+use tidegate_runtime::clock::now;
 use tidegate_tier::event::ClientKey;
 use tidegate_tier::joining::client::ClientState;
 use tidegate_tier::joining::order::Rank;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) struct ClientArrival {
@@ -31,7 +32,7 @@ impl ClientArrival {
     /// pools may be those of other tenants.
     pub(crate) fn now(pool: &Pool) -> Self {
         let line = Arc::clone(&pool.line);
-        Self { at: Instant::now(), line, standing: Mutex::new(Standing::Open) }
+        Self { at: now(), line, standing: Mutex::new(Standing::Open) }
     }
 
     /// What an earlier search has found out about the client.
@@ -46,7 +47,7 @@ impl ClientArrival {
     pub(super) fn record_published(&self, key: Option<ClientKey>) {
         let mut standing = self.standing.lock();
         if !matches!(*standing, Standing::HoldsUp(_)) {
-            let place = key.map(|key| self.line.enter(Rank::new(key, self.at.into_std())));
+            let place = key.map(|key| self.line.enter(Rank::new(key, self.at)));
             *standing = place.map(Box::new).map_or(Standing::Aside, Standing::HoldsUp);
         }
     }
@@ -78,8 +79,8 @@ impl ClientArrival {
         }
         let rank = match &*self.standing.lock() {
             Standing::HoldsUp(place) => place.rank(),
-            Standing::Open | Standing::Aside => Rank::new(key()?, self.at.into_std()),
+            Standing::Open | Standing::Aside => Rank::new(key()?, self.at),
         };
-        self.line.predecessor(rank, pool.closed_clients_until())
+        self.line.predecessor(rank, pool.outage().closed_clients_until)
     }
 }

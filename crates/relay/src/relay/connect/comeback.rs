@@ -10,7 +10,6 @@ use crate::relay::details::ConnectionOrigin;
 use crate::relay::guard::ConnectionGuard;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Duration;
 use tidegate_tier::wills::table::Recognition;
 use tidegate_tier::wills::{Comeback, ComebackStage};
 use tidegate_wire::mqtt::connack_code::is_denial;
@@ -26,21 +25,20 @@ pub(crate) struct ComebackState(Mutex<Option<Recognition>>);
 
 impl ComebackState {
     /// Ends the client's hold before its CONNECT goes on, because a broker would take that for a
-    /// takeover and publish the will. Returns the time that this took. A CONNECT without a will
-    /// never waits, and none waits twice.
+    /// takeover and publish the will. A CONNECT without a will never waits, and none waits twice.
     pub(crate) async fn release<S: Future<Output = ()>>(
         &self,
         returns: &Returns,
         origin: &ConnectionOrigin,
         connection: &Connection,
         sleep_until: impl FnOnce(Instant) -> S,
-    ) -> Duration {
+    ) {
         if !returns.is_any() || self.0.lock().is_some() {
-            return Duration::ZERO;
+            return;
         }
         let keys = connection.details().keys(origin);
         if keys.topic.is_none() {
-            return Duration::ZERO;
+            return;
         }
         // Boxed, because few connections get here, and every connection would otherwise reserve
         // room for this future.
@@ -55,9 +53,8 @@ impl ComebackState {
                 () = sleep_until(begun + RELEASE_TIMEOUT) => {}
             }
             *self.0.lock() = Some(release.recognition);
-            begun.elapsed()
         })
-        .await
+        .await;
     }
 
     /// Reports whether a broker has accepted the client. `stage` is `None` if the search has

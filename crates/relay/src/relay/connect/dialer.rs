@@ -7,7 +7,7 @@ use crate::goodbye::Partings;
 use tidegate_brokers::pool::{LateAnswer, Slot};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
-use tidegate_tier::joining::client::SentAhead;
+use tidegate_tier::joining::join::Verdict;
 use tokio::time::Instant;
 
 /// Connects one client to brokers.
@@ -75,15 +75,6 @@ pub trait BrokerLink {
     fn has_closed(&self) -> bool;
 }
 
-/// What a broker has decided about a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BrokerVerdict {
-    /// The client is in, or goes on with its enhanced authentication.
-    Accepted,
-    /// The CONNACK has this code, which is about the client and not about the broker's load.
-    LoginDenied(u8),
-}
-
 /// The keep-alive after a broker's answer.
 #[derive(Clone, Copy, Debug)]
 pub enum KeepAlive {
@@ -97,19 +88,13 @@ pub enum KeepAlive {
 #[derive(Debug)]
 pub struct BrokerAnswer {
     /// What the broker has decided about the client.
-    pub verdict: BrokerVerdict,
+    pub verdict: Verdict,
     /// The bytes of the answer, for the client.
     pub reply: Vec<u8>,
     /// The keep-alive that the answer sets.
     pub keep_alive: KeepAlive,
     /// How many of the bytes behind the CONNECT the broker has got with it.
     pub attached_bytes: usize,
-}
-
-impl BrokerAnswer {
-    pub(super) fn is_accepted(&self) -> bool {
-        self.verdict == BrokerVerdict::Accepted
-    }
 }
 
 /// A broker that has answered the client.
@@ -136,13 +121,4 @@ impl From<ConnectFailure> for AttemptFailure {
     fn from(kind: ConnectFailure) -> Self {
         Self { kind, reply: Vec::new(), is_orderly_close: false }
     }
-}
-
-/// How a client has closed before its CONNACK.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientEnd {
-    /// The client has gone for certain.
-    Reset,
-    /// The client has closed its sending side, perhaps after further packets.
-    Closed(SentAhead),
 }

@@ -2,18 +2,13 @@
 
 use super::arrival::ClientArrival;
 use super::comeback::ComebackState;
-use super::dialer::{BrokerAnswer, BrokerVerdict, ClientEnd, FoundBroker, KeepAlive};
+use super::dialer::FoundBroker;
 use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
 use super::search::BrokerSearch;
-use super::searching_client::{SearchState, SearchingClient};
 use super::sockets::{SocketDialer, SocketLink};
-use crate::relay::end::ConnectionEnd;
-use crate::relay::forward::JoinedStreams;
-use crate::relay::forward::packets::PacketLimiter;
+use super::surroundings::SearchingClient;
 use crate::relay::forward::stream::Stream;
 use crate::relay::guard::ConnectionGuard;
-use crate::relay::idle;
-use crate::relay::position::{Boundaries, DisconnectHint};
 use crate::relay::settings::WithoutBroker;
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -21,9 +16,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use tidegate_runtime::close_reason::CloseReason;
-use tidegate_tier::joining::client::{LAST_ATTEMPT_AFTER, SentAhead};
-use tidegate_wire::buffers::with_scratch;
-use tidegate_wire::mqtt::{self, Framer};
+use tidegate_tier::joining::client::{ClientEnd, LAST_ATTEMPT_AFTER, SentAhead};
+use tidegate_tier::joining::join::{Join, Verdict};
+use tidegate_wire::mqtt;
 use tokio::time::Instant;
 
 /// Limit of what a client may send between its CONNECT and the CONNACK. Beyond that it is not read,
@@ -79,7 +74,6 @@ pub(crate) async fn join(
         route_key: connect_info.and_then(|connect_info| connect_info.route_key.as_deref()),
         is_mqtt: connect_info.is_some(),
         started,
-        state: Mutex::new(SearchState::after(arrival)),
     };
     let mut search = BrokerSearch::new(&searcher);
     let client_end = async {
@@ -94,7 +88,7 @@ pub(crate) async fn join(
         // Keep the client's early bytes for a broker of the fallback pool.
         leftover.extend_from_slice(&early);
     }
-    let found = outcome.map_err(|refusal| conclude(refusal, &search, &dialer))?;
+    let found = outcome.map_err(|refusal| conclude(refusal, &search.join, &dialer))?;
     let FoundBroker { mut slot, endpoint, link: SocketLink { stream, lease, .. }, answer } = found;
     if let Some(lease) = lease {
         slot.keep(lease);
@@ -136,7 +130,7 @@ async fn watch_for_end(
     arrival: &ClientArrival,
 ) -> ClientEnd {
     let connection = Arc::clone(&guard.connection);
-    let mut timer = pin!(connection.waker.sleep_until(arrival.at + LAST_ATTEMPT_AFTER));
+    let mut timer = pin!(connection.waker.sleep_until((arrival.at + LAST_ATTEMPT_AFTER).into()));
     let mut is_late = false;
     poll_fn(|task| {
         guard.serve_recheck(stream.tls());
@@ -153,11 +147,7 @@ async fn watch_for_end(
 ///
 /// Where a plain proxy would just close, so does tidegate: some libraries stop for good at "server
 /// unavailable". The operator's own limits have their CONNACK.
-fn conclude(
-    mut refusal: JoinRefusal,
-    search: &BrokerSearch<'_, SocketDialer<'_>>,
-    dialer: &SocketDialer<'_>,
-) -> JoinRefusal {
+fn conclude(mut refusal: JoinRefusal, search: &Join, dialer: &SocketDialer<'_>) -> JoinRefusal {
     let reason = refusal.end.reason;
     if search.is_refused()
         && reason == CloseReason::ConnectFailed
@@ -193,7 +183,7 @@ fn handle_answer(
         found.answer.reply = patched.unwrap_or(found.answer.reply);
     }
     match found.answer.verdict {
-        BrokerVerdict::Accepted => {
+        Verdict::Accepted => {
             guard.connection.details().connack = None;
             guard.record_join();
             guard.context.tallies.observe_join(took);
@@ -204,7 +194,7 @@ fn handle_answer(
         }
         // Slot and socket are released before the client gets its refusal: it must not count as a
         // connection of the broker.
-        BrokerVerdict::LoginDenied(_) => {
+        Verdict::LoginDenied(_) => {
             let details = guard.connection.details();
             if let Some(credentials) = credentials {
                 let client = details.client(guard.connection.peer).ip();
@@ -230,79 +220,6 @@ fn with_reply(mut refusal: JoinRefusal, connect_info: &ConnectInfo) -> JoinRefus
         refusal.reply = reply.unwrap_or_default().to_vec();
     }
     refusal
-}
-
-/// Prepares both sides for forwarding. The CONNACK has been sent or is buffered.
-pub(crate) async fn establish(
-    pending: PendingClient,
-    found: JoinedBroker,
-    guard: &ConnectionGuard,
-) -> Result<JoinedStreams, ConnectionEnd> {
-    let PendingClient { stream: mut client, connect_info, mut leftover, .. } = pending;
-    let FoundBroker { slot, link: mut broker, answer, .. } = found;
-    let BrokerAnswer { reply, keep_alive, attached_bytes, .. } = answer;
-    let settings = &guard.context.settings;
-    let idle = match (&connect_info, keep_alive) {
-        (Some(connect_info), KeepAlive::Server(seconds)) => {
-            idle::mqtt(settings, connect_info.keep_alive_s, seconds)
-        }
-        (Some(connect_info), KeepAlive::Unknown) => {
-            idle::authenticating(settings, connect_info.keep_alive_s)
-        }
-        (None, _) => idle::plain(settings),
-    };
-    let mut packets = PacketLimiter::of(guard);
-    if let Some(packets) = &mut packets {
-        let allowed = packets.check(&leftover, guard);
-        leftover.truncate(allowed);
-    }
-    let mut boundaries = Boundaries::default();
-    if connect_info.is_some() {
-        let mut details = guard.connection.details();
-        if let KeepAlive::Server(Some(seconds)) = keep_alive {
-            details.keep_alive_s = seconds;
-        }
-        boundaries = Boundaries::of(&details, &guard.context.goodbyes, broker.framing().is_some());
-        let mut untracked = Framer::untracked();
-        let client = boundaries.client.as_mut().unwrap_or(&mut untracked);
-        if let Some(subscription) = client.pass_from_client(&leftover) {
-            details.subscribe(subscription);
-        }
-    }
-    if let Some(broker) = &mut boundaries.broker {
-        broker.pass(&reply);
-    }
-    guard.count_from_client(leftover.len());
-    let awaits_reply = !leftover.is_empty();
-    let disconnect_hint = DisconnectHint::of(&leftover);
-    if let Some(unsent @ [_, ..]) = leftover.get(attached_bytes..) {
-        let backlog = PacketLimiter::backlog(packets.as_deref(), &client);
-        // If the broker has closed, the next read reports it.
-        let _gone =
-            with_scratch(|scratch| broker.poll_send_read(unsent, backlog, &mut scratch.sealed));
-    }
-    drop(leftover);
-    if !reply.is_empty() {
-        // These are the first bytes for the client after the handshake, whose last flight may go
-        // out with them.
-        poll_fn(|_| {
-            Poll::Ready(with_scratch(|scratch| {
-                client.poll_send_read(&reply, broker.backlog(), &mut scratch.sealed)
-            }))
-        })
-        .await
-        .map_err(|error| ConnectionEnd::with(CloseReason::ClientError, error))?;
-    }
-    Ok(JoinedStreams {
-        client,
-        broker,
-        slot,
-        idle,
-        awaits_reply,
-        disconnect_hint,
-        packets,
-        boundaries,
-    })
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! The real [`Dialer`]: connects to a broker, sends PROXY header and CONNECT, and reads the answer.
 
-use super::attempt::timed_out;
-use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, BrokerVerdict, Dialer, KeepAlive};
+use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, Dialer, KeepAlive};
 use super::handshake::{self, HandshakeError};
 use super::pending_client::ConnectInfo;
 use crate::goodbye::Partings;
@@ -26,6 +25,8 @@ use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::local_addresses;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
+use tidegate_tier::joining::failover::timed_out;
+use tidegate_tier::joining::join::Verdict;
 use tidegate_tier::ports::used_up::AddressPair;
 use tidegate_tls::{OutboundTls, TlsFacts};
 use tidegate_wire::buffers::with_scratch;
@@ -178,7 +179,7 @@ impl Dialer for SocketDialer<'_> {
             sent.map_err(|_error| ConnectFailure::TcpRefused)?;
             let reply = std::mem::take(&mut link.received);
             return Ok(BrokerAnswer {
-                verdict: BrokerVerdict::Accepted,
+                verdict: Verdict::Accepted,
                 reply,
                 keep_alive: KeepAlive::Unknown,
                 attached_bytes: 0,
@@ -289,7 +290,9 @@ impl SocketDialer<'_> {
         match self.connection.waker.timeout_at(by, dial).await {
             Ok(Ok(socket)) => Ok(Stream::plain(socket)),
             Ok(Err(error)) => Err(dial_failure(&error)),
-            Err(_elapsed) => Err(timed_out(ConnectFailure::DialTimeout, timeout, started)),
+            Err(_elapsed) => {
+                Err(timed_out(ConnectFailure::DialTimeout, timeout, started.elapsed()))
+            }
         }
     }
 
@@ -349,7 +352,7 @@ impl SocketDialer<'_> {
                 Ok(Decoded::Incomplete { .. }) => return Ok(None),
                 // Enhanced authentication (MQTT 5.0 §4.12) continues between client and broker.
                 Ok(Decoded::Complete { value: FirstReply::Auth, .. }) => {
-                    (BrokerVerdict::Accepted, KeepAlive::Unknown)
+                    (Verdict::Accepted, KeepAlive::Unknown)
                 }
                 Ok(Decoded::Complete { value: FirstReply::Connack(connack), .. }) => {
                     if connack.is_unavailable() {
@@ -368,9 +371,9 @@ impl SocketDialer<'_> {
                         self.connection.details().set_subscribed();
                     }
                     let verdict = if connack.is_accepted() {
-                        BrokerVerdict::Accepted
+                        Verdict::Accepted
                     } else {
-                        BrokerVerdict::LoginDenied(connack.code)
+                        Verdict::LoginDenied(connack.code)
                     };
                     (verdict, KeepAlive::Server(connack.properties.server_keep_alive()))
                 }
@@ -402,7 +405,9 @@ impl SocketDialer<'_> {
         };
         handshaking.await.map_err(|error| {
             let kind = match error {
-                HandshakeError::Silent => timed_out(ConnectFailure::ConnackTimeout, timeout, begun),
+                HandshakeError::Silent => {
+                    timed_out(ConnectFailure::ConnackTimeout, timeout, begun.elapsed())
+                }
                 _ => ConnectFailure::TlsFailed,
             };
             let error = Chain(&error);

@@ -134,11 +134,16 @@ impl Picker {
         self.table.ledger_mut(key).failed_at = Some(now);
     }
 
-    /// Records an `attempt` that has not reached its broker. Returns since when none has.
-    pub fn record_unreachable(&mut self, key: SlotKey, attempt: Range<Instant>) -> Instant {
+    /// Records an `attempt` that has not reached its broker.
+    pub fn record_unreachable(&mut self, key: SlotKey, attempt: Range<Instant>) {
         let ledger = self.table.ledger_mut(key);
         let streak = Unreachable::add(ledger.unreachable, attempt, ledger.last_success);
-        ledger.unreachable.insert(streak).since
+        ledger.unreachable = Some(streak);
+    }
+
+    /// Since when no attempt had reached the broker, as of [`Picker::record_unreachable`].
+    pub fn unreachable_since(&self, key: SlotKey) -> Option<Instant> {
+        self.table.ledger(key).unreachable.map(|streak| streak.since)
     }
 
     fn strict_key(&self, request: &PickRequest<'_>) -> Option<(u64, PickReason)> {

@@ -1,0 +1,213 @@
+//! Every sequence of up to six inputs, from the CONNECT, from the first dial and from the first
+//! login. What is not over by then goes on twice: in good health, and with brokers that hang.
+
+use super::*;
+use crate::joining::failover::AttemptEnd;
+
+const INPUTS_MAX: usize = 6;
+
+/// The limits of the tasks that have their own.
+const CONNECT_TIMEOUT: Duration = ms(2000);
+const OTHER_TIMEOUT: Duration = ms(500);
+
+const CLIENT_ENDS: [Input; 4] = [
+    closed(SentAhead::Nothing),
+    closed(SentAhead::Publish),
+    closed(SentAhead::Disconnect),
+    Input::ClientEnded(ClientEnd::Reset),
+];
+
+/// A play, and what its judgement needs to know.
+#[derive(Clone)]
+struct Sequence {
+    play: Play,
+    /// The time in tidegate's own queues, which `join_timeout` leaves out.
+    queued: Duration,
+}
+
+impl Sequence {
+    fn has(&self, is_meant: impl Fn(Input) -> bool) -> bool {
+        self.play.inputs.iter().any(|(_, input)| is_meant(*input))
+    }
+
+    /// All that can happen next.
+    fn possible_inputs(&self) -> Vec<Input> {
+        let play = &self.play;
+        let queued = Input::Picked(Picked::Queued);
+        let mut inputs = match play.action {
+            Action::Pick(options) => {
+                let claimed = options.may_claim.then_some(Input::Picked(Picked::Claimed));
+                return [play.slot(), queued, NO_ENDPOINT].into_iter().chain(claimed).collect();
+            }
+            Action::Begin(Task::Sleep) => vec![],
+            Action::Begin(Task::AwaitAdmission) => vec![Input::Done, Input::NotAdmitted],
+            Action::Begin(Task::AwaitCapacity(_)) => vec![play.slot(), NO_ENDPOINT],
+            Action::Begin(Task::AwaitPick) => vec![play.slot(), Input::Picked(Picked::Outdated)],
+            Action::Begin(Task::Dial { .. }) => {
+                vec![DIALED, PORT_CLOSED, dialed(Some(ConnectFailure::DialTimeout))]
+            }
+            Action::Begin(Task::Upgrade(_)) => {
+                vec![Input::Done, failed(ConnectFailure::UpgradeRefused(404))]
+            }
+            Action::Begin(Task::CheckApi(_)) => vec![Input::Done, Input::ApiClosed],
+            Action::Begin(Task::LogIn { .. } | Task::PassOnClose(..)) => {
+                let reset = failed(ConnectFailure::ClosedBeforeConnack);
+                vec![ACCEPTED, DENIED, BUSY, CLOSED, reset, failed(ConnectFailure::ClosedUnread)]
+            }
+            _ => vec![Input::Done],
+        };
+        inputs.push(Input::Cancelled);
+        inputs.extend(play.join.deadline().map(|_| Input::Timeout));
+        if play.join.is_connected() {
+            inputs.extend(CLIENT_ENDS);
+        }
+        if play.join.settings.has_fallback && !self.has(|input| input == Input::FallbackBegan) {
+            inputs.push(Input::FallbackBegan);
+        }
+        inputs
+    }
+
+    /// What comes next if brokers take connections, and answer nothing.
+    fn hanging_input(&self) -> Input {
+        match self.play.join.deadline() {
+            Some(_) => Input::Timeout,
+            None => self.play.healthy_input(),
+        }
+    }
+
+    fn step(&mut self, input: Input) {
+        let (before, play) = (self.play.now, &mut self.play);
+        let task = play.task();
+        if play.join.deadline().is_none() && task.is_some() {
+            let is_timeout = input == dialed(Some(ConnectFailure::DialTimeout));
+            play.now += if is_timeout { CONNECT_TIMEOUT } else { OTHER_TIMEOUT / 10 };
+        }
+        play.input(input);
+        if let Some(
+            Task::AwaitAdmission
+            | Task::AwaitPredecessor
+            | Task::AwaitCapacity(_)
+            | Task::AwaitPick
+            | Task::AwaitProbe(_),
+        ) = task
+        {
+            self.queued += play.now - before;
+        }
+        self.check_time();
+    }
+
+    fn check_time(&self) {
+        let play = &self.play;
+        assert!(play.inputs.len() < 1000, "it does not end: {play:#?}");
+        let own = play.elapsed() - self.queued;
+        let stall = play.reports.iter().map(|report| report.took).max().unwrap_or_default();
+        let last_start = DEFAULTS.join_timeout + stall * u32::from(play.join.has_excused_stall);
+        let limit = match play.task() {
+            Some(Task::Dial { .. }) => last_start,
+            // The last attempt: a connect, an upgrade, the API, the will and a login.
+            _ => last_start + CONNECT_TIMEOUT + 2 * OTHER_TIMEOUT + 2 * WAIT_MAX,
+        };
+        assert!(own <= limit, "it is late: {play:#?}");
+    }
+
+    fn check_end(&self) {
+        let play = &self.play;
+        assert_eq!(play.reports.len(), usize::from(play.join.attempts()), "{play:#?}");
+        assert_eq!(play.join.deadline(), None);
+        let was_read = |report: &&AttemptReport| match report.result {
+            AttemptResult::Failed(_, end) => !end.is_unread(),
+            result => !matches!(result, AttemptResult::Abandoned(_)),
+        };
+        let logins = play.reports.iter().filter(was_read).count();
+        let has_timeout = play.join.settings.connack_timeout.is_some();
+        let has_restart = |report: &AttemptReport| {
+            matches!(report.result, AttemptResult::Failed(_, AttemptEnd::Reset))
+        };
+        let logins_max = 2 + usize::from(play.reports.iter().any(has_restart));
+        assert!(has_timeout || logins <= logins_max, "it may be banned for flapping: {play:#?}");
+        // A sensor is only given up by an order, or when a broker has had its CONNECT and failed.
+        let is_cancelled = self.has(|input| input == Input::Cancelled);
+        if self.has(has_published) && play.outcome() == Some(Outcome::ClientGone) && !is_cancelled {
+            assert!(logins > 0, "its message is dropped: {play:#?}");
+        }
+    }
+
+    fn finish(mut self, next: fn(&Self) -> Input) -> Self {
+        while self.play.outcome().is_none() {
+            self.step(next(&self));
+        }
+        self.check_end();
+        self
+    }
+
+    /// Returns the number of sequences.
+    fn explore(self, inputs_left: usize) -> usize {
+        if self.play.outcome().is_some() {
+            self.check_end();
+            return 1;
+        }
+        if inputs_left == 0 {
+            let is_at_broker = self.play.held == Held::Attempt && self.has(has_published);
+            let healthy = self.clone().finish(|it| it.play.healthy_input()).play;
+            let is_served = healthy.outcome() == Some(Outcome::Answered);
+            assert!(is_served || !is_at_broker, "its message is dropped: {healthy:#?}");
+            self.finish(Self::hanging_input);
+            return 1;
+        }
+        let explore = |input| {
+            let mut next = self.clone();
+            next.step(input);
+            next.explore(inputs_left - 1)
+        };
+        self.possible_inputs().into_iter().map(explore).sum()
+    }
+}
+
+fn has_published(input: Input) -> bool {
+    input == closed(SentAhead::Publish)
+}
+
+fn explore(settings: JoinSettings, change: impl FnOnce(&mut FakePool, Instant)) {
+    let mut play = Play::new(settings, change);
+    let starts = [play.clone(), play.until_dial().clone(), play.until_login().clone()];
+    for play in starts {
+        let count = Sequence { play, queued: Duration::ZERO }.explore(INPUTS_MAX);
+        assert!(count > 100, "{count}");
+    }
+}
+
+#[test]
+fn with_the_defaults() {
+    explore(DEFAULTS, |_, _| ());
+}
+
+#[test]
+fn with_every_wait_on_the_way() {
+    explore(DEFAULTS, |pool, now| {
+        pool.outage.until = Some(now + ms(12_000));
+        pool.predecessor = Some(now + ms(10_000));
+        pool.probe = ProbeState::DueBy(now + ms(5000));
+        (pool.expects_returns, pool.has_stopped_broker) = (true, true);
+    });
+}
+
+#[test]
+fn with_a_websocket() {
+    explore(JoinSettings { has_websocket: true, ..DEFAULTS }, |_, _| ());
+}
+
+#[test]
+fn with_a_fallback() {
+    explore(JoinSettings { has_fallback: true, ..DEFAULTS }, |_, _| ());
+}
+
+#[test]
+fn with_a_backup() {
+    explore(DEFAULTS, |pool, _| pool.destination = Destination::Backup);
+}
+
+#[test]
+fn with_a_connack_timeout_and_no_other_broker() {
+    let settings = JoinSettings { connack_timeout: Some(ms(5000)), ..DEFAULTS };
+    explore(settings, |pool, _| pool.has_alternative = false);
+}
