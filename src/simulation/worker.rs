@@ -19,7 +19,9 @@ use tidegate_relay::goodbye::Partings;
 use tidegate_relay::relay::socketless::{
     SocketlessConnection, SocketlessListener, SocketlessPool, WILL_PROPAGATION,
 };
-use tidegate_relay::relay::{AttemptFailure, BrokerAnswer, BrokerLink, Dialer, KeepAlive};
+use tidegate_relay::relay::{
+    AttemptFailure, AuthenticationEnd, BrokerAnswer, BrokerLink, Dialer, FirstAnswer,
+};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::balance::WAIT_MAX;
 use tidegate_tier::endpoint::EndpointId;
@@ -273,7 +275,7 @@ impl Dialer for SimulatedDialer<'_> {
         unreachable!("no simulated pool has WebSocket")
     }
 
-    async fn exchange(&self, link: &mut SimulatedLink) -> Result<BrokerAnswer, AttemptFailure> {
+    async fn exchange(&self, link: &mut SimulatedLink) -> Result<FirstAnswer, AttemptFailure> {
         let since = |(began_at, queued)| (now_ms() - began_at, time_in_queue() - queued);
         let (waited, queued) = self.first_attempt_from.lock().take().map_or((0, 0), since);
         let record = Link { broker: link.broker, waited, queued, paced: link.paced, ..self.link };
@@ -299,12 +301,13 @@ impl Dialer for SimulatedDialer<'_> {
                 return Err(ConnectFailure::ClosedUnread.into());
             }
         };
-        Ok(BrokerAnswer {
-            verdict,
-            reply: Vec::new(),
-            attached_bytes: 0,
-            keep_alive: KeepAlive::Server(None),
-        })
+        let answer =
+            BrokerAnswer { verdict, reply: Vec::new(), keep_alive_s: None, attached_bytes: 0 };
+        Ok(FirstAnswer::Final(answer))
+    }
+
+    async fn authenticate(&self, _: &mut SimulatedLink, _: bool) -> AuthenticationEnd {
+        unreachable!("no simulated broker sends AUTH")
     }
 
     /// A simulated broker has a sensor's message with its login anyway.

@@ -39,6 +39,7 @@ mod limits;
 mod live;
 mod lockout;
 mod log_targets;
+mod logins;
 mod manual_broker;
 mod name_server;
 mod old_process;

@@ -261,7 +261,9 @@ async fn a_broker_that_opens_no_websocket_costs_a_client_nothing_but_time() {
         let good = Gateway::start(broker.addr()).await.unwrap();
         full.set(response);
         let pool = "transport = \"ws\"";
-        let rig = Rig::start_with(&[full.addr(), good.addr()], "", pool, &listener(""));
+        // With a path of the client's choice, a 404 would be its own fault.
+        let more = listener("ws.path = \"/mqtt\"");
+        let rig = Rig::start_with(&[full.addr(), good.addr()], "", pool, &more);
         rig.wait_eligible(2).await;
         for number in 0..4 {
             let connect = Connect::new(Version::V311, &format!("c{number}"));

@@ -168,7 +168,7 @@ pub enum CloseReason {
     #[strum(props(remedy = "`tried` in the log names them, with what failed."))]
     ConnectFailed,
     /// The broker refused the client, which got the broker's CONNACK. Or working brokers closed the
-    /// connection after its CONNECT.
+    /// connection after its CONNECT, or denied its request for a WebSocket.
     #[strum(message = "the broker refused, often for a wrong password")]
     #[strum(props(remedy = "Check credentials and bans at the broker."))]
     ConnectRefused,

@@ -187,9 +187,14 @@ impl ConnectFailure {
         }
     }
 
+    /// Whether a broker has found a fault in the request for a WebSocket. A timeout (408) is none.
+    pub const fn denies_request(self) -> bool {
+        matches!(self, Self::UpgradeRefused(status @ 400..) if !is_full(status) && status != 408)
+    }
+
     /// Whether the failure counts against the endpoint by itself. Any other failure counts only if
-    /// another broker then accepts the same client. It may be the client's own, as with a quota or
-    /// a wrong path, or common to all brokers, as with a timeout.
+    /// another broker then accepts the same client. It may be the client's own, as with a quota, or
+    /// common to all brokers, as with a timeout.
     pub const fn blames_at_once(self) -> bool {
         matches!(self, Self::TcpRefused | Self::TlsFailed)
     }

@@ -64,6 +64,7 @@ fn violations(table: &ConfigTable<'_>) -> Settings {
             "flaps",
             "60",
             "Number of short connections that leads to a ban: a broker accepted the client, and the connection ended within a second. \
+             Or an enhanced authentication was closed before its CONNACK. \
              Default: not counted.",
         ),
         limits_broken: count(

@@ -215,7 +215,7 @@ fn deny(table: &ConfigTable<'_>) -> DenyRules {
             "keep_alive",
             word(&KEEP_ALIVE).or(true),
             "What happens to clients above keep_alive_max. \"clamp\": those of MQTT 5.0 get the maximum instead (Server Keep Alive). \
-             Clients of 3.x, and those whose authentication takes several steps, cannot be given another keep-alive, and are refused. \
+             Clients of 3.x cannot be given another keep-alive, and are refused. \
              \"refuse\": all are refused.",
         ),
     }

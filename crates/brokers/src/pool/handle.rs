@@ -31,7 +31,7 @@ use tidegate_tier::event::{ConnectFailure, PoolEvent};
 use tidegate_tier::health::departures::Departures;
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
 use tidegate_tier::health::probe_verdict::Thresholds;
-use tidegate_tier::health::served::{CredentialsKey, FormerClients};
+use tidegate_tier::health::served::FormerClients;
 use tidegate_tier::health::service::{PoolService, SettingsProof};
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use tidegate_tier::joining::logins::{FailingLogins, LoginWatch};
@@ -76,8 +76,8 @@ pub struct Pool {
     fallback: Fallback,
     /// Since when no client gets through to any endpoint, and the last failure.
     pub(super) blocked: Mutex<Option<(Instant, ConnectFailure)>>,
-    service: Mutex<PoolService>,
-    served: Mutex<FormerClients>,
+    pub(super) service: Mutex<PoolService>,
+    pub(super) served: Mutex<FormerClients>,
     pub(super) logins: Mutex<LoginWatch>,
     pub(super) sources: Arc<SourceAddresses>,
     pub(super) intake: Intake,
@@ -111,14 +111,6 @@ impl Pool {
         self.service.lock().accepted_at()
     }
 
-    /// A broker has accepted a client.
-    pub fn record_accepted(&self, credentials: Option<CredentialsKey>, at: Instant) {
-        self.service.lock().record_accepted(at);
-        if let Some(credentials) = credentials {
-            self.served.lock().record_login(credentials, at);
-        }
-    }
-
     /// Whether most logins keep failing after a wait.
     pub fn failing_logins(&self) -> Option<FailingLogins> {
         self.logins.lock().failing(tidegate_runtime::clock::now())
@@ -127,21 +119,6 @@ impl Pool {
     /// Whether a broker has served this client before.
     pub fn has_served(&self, client: IpAddr, client_id: Option<&str>) -> bool {
         self.served.lock().contains(client, client_id)
-    }
-
-    /// A broker has refused the login of a client.
-    pub fn record_refused(
-        &self,
-        credentials: CredentialsKey,
-        client: IpAddr,
-        client_id: Option<&str>,
-    ) {
-        self.served.lock().record_refusal(
-            credentials,
-            client,
-            client_id,
-            tidegate_runtime::clock::now(),
-        );
     }
 
     /// Whether the brokers accept what this instance sends them.

@@ -6,12 +6,11 @@
 //! writer of the snapshot. The rules are in `tidegate_tier::balance` and
 //! `tidegate_tier::health::pool_state`.
 //!
-//! Reading order: `settings`, `handle`, `picking`, `slot`, `attempts`, `claims` and `turns` (one
+//! Reading order: `settings`, `handle`, `picking`, `slot`, `judging`, `claims` and `turns` (one
 //! connection), `actor`, `intake` and `source_limiter` (limits), `line` and `fallback` (outages),
 //! `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`, `collector`.
 
 mod actor;
-mod attempts;
 mod claims;
 pub mod client_id_conflicts;
 mod collector;
@@ -19,6 +18,7 @@ mod comparison;
 pub mod fallback;
 mod handle;
 mod intake;
+mod judging;
 mod late_answers;
 mod line;
 mod picking;
@@ -32,7 +32,6 @@ mod tests;
 mod turns;
 mod zones;
 
-pub use attempts::{ReportedClient, Suspects};
 pub use claims::ClaimedPick;
 pub use client_id_conflicts::ClientIdConflicts;
 pub use collector::PoolCollector;
@@ -40,6 +39,7 @@ pub use comparison::Comparison;
 pub use fallback::{Fallback, FallbackSettings};
 pub use handle::Pool;
 pub use intake::Overloaded;
+pub use judging::{ReportedClient, Suspects};
 pub use late_answers::LateAnswer;
 pub use line::{ClientLine, Place};
 pub use report::{EndpointReport, comparable};

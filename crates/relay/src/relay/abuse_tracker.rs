@@ -220,7 +220,8 @@ fn violation_of(
             Some(ViolationKind::LimitBroken)
         }
         CloseReason::ClientClosed | CloseReason::ClientError | CloseReason::EndpointClosed => {
-            let is_short = served.is_some_and(|served| served < SERVED_MIN);
+            // Without a time, it has ended in its enhanced authentication.
+            let is_short = served.is_none_or(|served| served < SERVED_MIN);
             is_short.then_some(ViolationKind::Flapping)
         }
         _ => None,
@@ -277,6 +278,7 @@ mod tests {
             (CloseReason::ConnectRefused, Some(2), None, None),
             (CloseReason::ClientClosed, None, short, Some(ViolationKind::Flapping)),
             (CloseReason::ClientClosed, None, Some(SERVED_MIN), None),
+            (CloseReason::ClientClosed, None, None, Some(ViolationKind::Flapping)),
             (CloseReason::EndpointError, None, short, None),
             (CloseReason::ConnectFailed, None, None, None),
             // The client was accepted by a broker, and may not know the limits.

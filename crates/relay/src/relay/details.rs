@@ -14,10 +14,11 @@ use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::admission::source::{Prefixes, SourceKey};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::ends::EndKeys;
+use tidegate_tier::joining::join::Verdict;
 use tidegate_tier::joining::report::FailedAttempt;
 use tidegate_tier::rules::{ClientFacts, NameDoubt};
 use tidegate_tier::wills::{ClientKeys, Tenant, TenantNames, WillKey};
-use tidegate_wire::mqtt::{Connect, Will};
+use tidegate_wire::mqtt::{Connack, Connect, Will};
 use tidegate_wire::websocket::CloseCode;
 
 /// The listener and the pool of a connection, and how that pool was selected.
@@ -299,6 +300,18 @@ impl Details {
         if let Some(user) = connect.username {
             self.identity.set(NameField::User, &String::from_utf8_lossy(user));
         }
+    }
+
+    /// Keeps what the CONNACK says about the client.
+    pub(super) fn record_connack(&mut self, connack: &Connack<'_>) -> Verdict {
+        if let Some(client_id) = connack.properties.assigned_client_identifier() {
+            self.set_client_id(client_id);
+            self.is_name_assigned = true;
+        }
+        if connack.session_present {
+            self.set_subscribed();
+        }
+        if connack.is_accepted() { Verdict::Accepted } else { Verdict::LoginDenied(connack.code) }
     }
 
     /// Adds the [`WillRecord`], if a hold may need it, or a process that waits for the client.

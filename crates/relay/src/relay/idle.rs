@@ -130,17 +130,6 @@ pub(crate) fn mqtt(
     IdleTimeouts { patience: None, ask_after: probe_after(settings, limit) }
 }
 
-/// The rule for an MQTT connection whose CONNACK comes after enhanced authentication, so that the
-/// broker's keep-alive is unknown.
-pub(crate) fn authenticating(settings: &Settings, client_keep_alive_s: u16) -> IdleTimeouts {
-    if !is_closed_by_time(settings) {
-        return mqtt(settings, client_keep_alive_s, None);
-    }
-    let limit = keep_alive_limit(settings, client_keep_alive_s).unwrap_or_default();
-    let timeout = idle_timeout(settings).map(|timeout| timeout.max(limit));
-    IdleTimeouts { patience: timeout, ask_after: probe_after(settings, timeout) }
-}
-
 /// The rule for all other connections.
 pub(crate) fn plain(settings: &Settings) -> IdleTimeouts {
     let timeout = idle_timeout(settings);
@@ -271,18 +260,6 @@ mod tests {
             let silence = allowed_silence(settings, keep_alive_s);
             assert_eq!(silence.map(|silence| silence.as_secs()), expected_s, "{keep_alive_s:?}");
         }
-    }
-
-    #[test]
-    fn after_enhanced_authentication_the_idle_timeout_ends_no_keep_alive_early() {
-        let strict =
-            Settings { idle: IdleRule::Strict, idle_timeout: seconds(7200), ..Settings::default() };
-        for (keep_alive_s, expected_s) in [(0, 7200), (60, 7200), (14400, 21610)] {
-            assert_eq!(authenticating(&strict, keep_alive_s).patience, Some(seconds(expected_s)));
-            assert_eq!(authenticating(&Settings::default(), keep_alive_s).patience, None);
-        }
-        let never = Settings { idle_timeout: Duration::ZERO, ..strict };
-        assert_eq!(authenticating(&never, 60).patience, None);
     }
 
     #[test]

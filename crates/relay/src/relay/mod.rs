@@ -48,7 +48,9 @@ mod worker_clock;
 pub use abuse_tracker::AbuseTracker;
 pub use admission::{Admission, CountedSource, NameLimitExceeded};
 pub use buffered::BufferBudget;
-pub use connect::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, Dialer, KeepAlive};
+pub use connect::dialer::{
+    AttemptFailure, AuthenticationEnd, BrokerAnswer, BrokerLink, Dialer, FirstAnswer,
+};
 pub use connection::RevocationState;
 pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
 pub use context::{LEGACY_RULE, ListenerContext, SniRoutes, ZoneContexts};

@@ -156,6 +156,7 @@ impl SocketlessConnection {
                 credentials: CredentialsKey::of(connect.username, connect.password),
                 route_key: route_key.as_deref(),
                 is_mqtt: true,
+                has_own_request: false,
                 started: tokio::time::Instant::now(),
             };
             match BrokerSearch::new(&searcher).run(client_end.clone()).await {

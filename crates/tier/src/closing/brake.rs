@@ -15,8 +15,8 @@
 //!
 //! A client is judged by its last login, because many renew an expired token only after a denial.
 //!
-//! The brake cannot follow clients that change their id, use enhanced authentication or connect to
-//! a `tcp` listener. They count as clients that stay away.
+//! The brake cannot follow clients that change their id or connect to a `tcp` listener. They count
+//! as clients that stay away.
 //!
 //! Counts of connections would not do: a CONNECT that waits counts at its broker, and other clients
 //! come and fail meanwhile. Levelling has a further brake for clients that stay away, because only

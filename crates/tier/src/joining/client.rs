@@ -33,8 +33,8 @@ pub enum SearchStage {
 /// How a client has closed before its CONNACK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientEnd {
-    /// The client has gone for certain.
-    Reset,
+    /// The client has gone for certain, perhaps after further packets.
+    Reset(SentAhead),
     /// The client has closed its sending side, perhaps after further packets.
     Closed(SentAhead),
 }
@@ -118,9 +118,10 @@ impl ClientState {
     #[must_use]
     pub fn ended(self, end: ClientEnd, after: Duration, stage: SearchStage) -> Self {
         match end {
-            ClientEnd::Reset => Self::Gone,
             _ if self == Self::Published => self,
-            ClientEnd::Closed(sent) => Self::closed(sent, after, stage),
+            ClientEnd::Reset(SentAhead::Nothing | SentAhead::Other) => Self::Gone,
+            // What was read counts at any end.
+            ClientEnd::Reset(sent) | ClientEnd::Closed(sent) => Self::closed(sent, after, stage),
         }
     }
 
@@ -171,6 +172,20 @@ mod tests {
             let after = Duration::from_millis(after_ms);
             let found = stages.map(|stage| ClientState::closed(packet, after, stage));
             assert_eq!(found, expected, "{packet:?} after {after_ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_reset_counts_like_a_close_if_the_client_has_sent_a_packet_that_matters() {
+        for (sent, expected) in [
+            (Nothing, Gone),
+            (Other, Gone),
+            (Disconnect, GivenUp(Disconnect)),
+            (Requests, Published),
+            (Publish, Published),
+        ] {
+            let (end, after) = (ClientEnd::Reset(sent), Duration::from_millis(15));
+            assert_eq!(ClientState::Connected.ended(end, after, SearchStage::LoggingIn), expected);
         }
     }
 

@@ -17,7 +17,7 @@ pub struct AttemptReport {
     pub endpoint: EndpointId,
     /// When the attempt began.
     pub started: Instant,
-    /// Its length. The time until an answer leaves out what the client has waited for tidegate.
+    /// Its length, or the time until the first answer without what the client has waited for tidegate.
     pub took: Duration,
     /// What became of the client.
     pub result: AttemptResult,
@@ -44,6 +44,9 @@ pub enum AttemptResult {
     Accepted,
     /// The broker has denied the login, as any other would.
     Denied,
+    /// The client's own request for a WebSocket is denied. That may be the answer of a gateway, so
+    /// it does not show that the broker works.
+    RequestDenied,
     /// The broker has read the CONNECT, and was busy or closed.
     Refused {
         /// How it did that.
@@ -68,6 +71,8 @@ pub enum Abandoned {
     Unanswered,
     /// The broker has got the client's close, and has closed in turn.
     Acknowledged,
+    /// The enhanced authentication has ended without a CONNACK.
+    Authenticating,
 }
 
 /// Who has caused the end of an attempt.
@@ -96,6 +101,8 @@ pub enum Progress {
     Overdue,
     /// `connack_timeout` is over, and the client waits on because it has no other broker.
     OverdueAtLastBroker,
+    /// The broker has answered after this time, and goes on with an enhanced authentication.
+    Challenged(Duration),
     /// The client has given up its login, and the broker is told so.
     GivenUp,
     /// The client has closed this long after the broker got its CONNECT.

@@ -232,7 +232,7 @@ pub enum ComebackStage {
     Connecting,
     /// A broker has accepted it.
     Accepted,
-    /// No broker has accepted it, or its authentication goes on.
+    /// No broker has accepted it.
     #[serde(rename = "Refused")]
     NotAccepted,
     /// No broker has accepted it, or none has answered for a second. This only concerns the brake

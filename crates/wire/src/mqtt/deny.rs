@@ -1,7 +1,6 @@
 //! Rules of the operator that reject a CONNECT before a broker is selected.
 
 use super::pattern::Pattern;
-use super::property::id;
 use super::{ConnackRefusal, Connect, Version};
 
 /// `listeners.mqtt.deny`
@@ -18,8 +17,7 @@ pub struct DenyRules {
     /// `keep_alive_max`: in seconds. A client without a keep-alive exceeds it.
     pub keep_alive_max: Option<u16>,
     /// `keep_alive = "clamp"`: a 5.0 client above the maximum gets the maximum (Server Keep
-    /// Alive). Clients of 3.x, and those whose authentication takes several steps, cannot
-    /// receive it and are rejected.
+    /// Alive). Clients of 3.x cannot receive it, and are rejected.
     pub clamps: bool,
 }
 
@@ -73,7 +71,7 @@ impl DenyRules {
         }
         match self.keep_alive_max {
             Some(max) if connect.keep_alive == 0 || connect.keep_alive > max => {
-                if self.clamps && can_receive_keep_alive(connect) {
+                if self.clamps && connect.version == Version::V5 {
                     Ok(Some(max))
                 } else {
                     Err(Denial::KeepAlive(connect.keep_alive))
@@ -82,15 +80,6 @@ impl DenyRules {
             _ => Ok(None),
         }
     }
-}
-
-/// Whether tidegate can send this client a Server Keep Alive, a property of the CONNACK in 5.0. If
-/// authentication takes several steps, tidegate no longer decodes packets when the CONNACK arrives,
-/// and cannot add the property.
-fn can_receive_keep_alive(connect: &Connect<'_>) -> bool {
-    let mut properties = connect.properties.iter();
-    connect.version == Version::V5
-        && !properties.any(|property| property.id == id::AUTHENTICATION_METHOD)
 }
 
 #[cfg(test)]
@@ -140,7 +129,7 @@ mod tests {
                     properties: Properties::new(b"\x15\x00\x05SCRAM"),
                     ..good
                 },
-                Err(Denial::KeepAlive(601)),
+                Ok(Some(600)),
             ),
             (Connect { keep_alive: 0, ..good }, Ok(Some(600))),
             (Connect { keep_alive: 0, version: Version::V311, ..good }, Err(Denial::KeepAlive(0))),

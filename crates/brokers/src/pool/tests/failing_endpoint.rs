@@ -25,7 +25,7 @@ where
 async fn an_endpoint_that_never_answers_gets_an_eighth_of_its_share_after_five_seconds_and_is_not_ejected()
  {
     let fixture = Fixture::up(3, settings()).await;
-    let wait = |slot: Slot| async move {
+    let wait = |mut slot: Slot| async move {
         slot.unanswered();
         Some(slot)
     };
@@ -137,7 +137,7 @@ async fn a_retry_goes_to_no_endpoint_that_is_down_cut_off_or_not_yet_in_its_clus
 async fn only_a_late_answer_ends_a_silence_and_a_close_frees_the_watch() {
     let fixture = Fixture::up(1, settings()).await;
     for (is_answered, expected) in [(false, "half_open"), (true, "up")] {
-        let (slot, sent_at) = (fixture.pick().unwrap(), now());
+        let (mut slot, sent_at) = (fixture.pick().unwrap(), now());
         let answer = async move {
             tokio::time::sleep(Duration::from_secs(6)).await;
             is_answered

@@ -1,7 +1,7 @@
 //! Reports a client that comes back after a planned close, and ends its hold if it has one. See
 //! [`tidegate_tier::wills`] for the rule.
 
-use super::dialer::{FoundBroker, KeepAlive};
+use super::dialer::FoundBroker;
 use super::pending_client::JoinRefusal;
 use crate::goodbye::{RELEASE_TIMEOUT, Returns};
 use crate::relay::connection::Connection;
@@ -110,11 +110,7 @@ impl ComebackState {
         guard: &ConnectionGuard,
     ) {
         let ListenerContext { goodbyes, origin, parse_mqtt, .. } = &*guard.context;
-        let stage = outcome.as_ref().ok().map(|found| match found.answer.keep_alive {
-            // Enhanced authentication goes on, and may fail.
-            KeepAlive::Unknown => ComebackStage::NotAccepted,
-            KeepAlive::Server(_) => ComebackStage::Accepted,
-        });
+        let stage = outcome.is_ok().then_some(ComebackStage::Accepted);
         let is_cancelled =
             *parse_mqtt && self.report(stage, &goodbyes.returns, origin, &guard.connection);
         if stage.is_some() && !goodbyes.holds_wills() {
@@ -150,9 +146,7 @@ pub(super) fn report_unserved(
     }
     let keys = connection.details().keys(origin);
     let is_denied = connection.details().connack.is_some_and(is_denial);
-    // A client with enhanced authentication has no login. Its success is never reported, so it
-    // would count as unserved for good.
-    if let Some(id) = keys.id.filter(|_| keys.login.is_some()) {
+    if let Some(id) = keys.id {
         let comeback = if is_denied { Comeback::denied(id) } else { Comeback::unserved(id) };
         drop(returns.report(comeback, connection.accepted));
     }

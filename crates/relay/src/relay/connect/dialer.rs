@@ -5,8 +5,10 @@
 
 use crate::goodbye::Partings;
 use tidegate_brokers::pool::{LateAnswer, Slot};
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
+use tidegate_tier::joining::client::ClientEnd;
 use tidegate_tier::joining::join::Verdict;
 use tokio::time::Instant;
 
@@ -42,7 +44,15 @@ pub trait Dialer {
     fn exchange(
         &self,
         link: &mut Self::Link,
-    ) -> impl Future<Output = Result<BrokerAnswer, AttemptFailure>>;
+    ) -> impl Future<Output = Result<FirstAnswer, AttemptFailure>>;
+
+    /// Relays between the client and a broker that has challenged it. Another call goes on with the
+    /// same exchange.
+    fn authenticate(
+        &self,
+        link: &mut Self::Link,
+        reads_client: bool,
+    ) -> impl Future<Output = AuthenticationEnd>;
 
     /// Passes on what a client that has given up has sent behind its CONNECT.
     fn send_requests(&self, link: &mut Self::Link);
@@ -75,13 +85,31 @@ pub trait BrokerLink {
     fn has_closed(&self) -> bool;
 }
 
-/// The keep-alive after a broker's answer.
-#[derive(Clone, Copy, Debug)]
-pub enum KeepAlive {
-    /// The keep-alive from the broker's CONNACK. `None`: it has none, so the client's applies.
-    Server(Option<u16>),
-    /// The keep-alive is unknown, because there was no CONNACK.
-    Unknown,
+/// A broker's answer to the CONNECT.
+#[derive(Debug)]
+pub enum FirstAnswer {
+    /// The login is over.
+    Final(BrokerAnswer),
+    /// An AUTH packet, which the link keeps for [`Dialer::authenticate`].
+    Challenge,
+}
+
+/// Why the relaying of an enhanced authentication has ended.
+#[derive(Debug)]
+pub enum AuthenticationEnd {
+    /// The login is over.
+    Connack(BrokerAnswer),
+    /// The client has ended, and the broker has been told so.
+    ClientEnded(ClientEnd),
+    /// No CONNACK will come.
+    Broken {
+        /// The close reason of the client.
+        reason: CloseReason,
+        /// For operators.
+        cause: &'static str,
+        /// The last bytes of the broker, for the client.
+        reply: Vec<u8>,
+    },
 }
 
 /// An answer that ends the search.
@@ -91,9 +119,9 @@ pub struct BrokerAnswer {
     pub verdict: Verdict,
     /// The bytes of the answer, for the client.
     pub reply: Vec<u8>,
-    /// The keep-alive that the answer sets.
-    pub keep_alive: KeepAlive,
-    /// How many of the bytes behind the CONNECT the broker has got with it.
+    /// The Server Keep Alive of the CONNACK. `None`: the client's own applies.
+    pub keep_alive_s: Option<u16>,
+    /// How many of the bytes behind the CONNECT the broker has got already.
     pub attached_bytes: usize,
 }
 

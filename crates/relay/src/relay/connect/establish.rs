@@ -1,38 +1,29 @@
 //! Hands a client that a broker has accepted over to the forwarding.
 
-use super::dialer::{BrokerAnswer, FoundBroker, KeepAlive};
+use super::dialer::{BrokerAnswer, FoundBroker};
 use super::pending_client::PendingClient;
-use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::JoinedStreams;
 use crate::relay::forward::packets::PacketLimiter;
 use crate::relay::forward::stream::Stream;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::idle;
 use crate::relay::position::{Boundaries, DisconnectHint};
-use std::future::poll_fn;
-use std::task::Poll;
-use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::Framer;
 
 /// Prepares both sides for forwarding. The CONNACK has been sent or is buffered.
-pub(crate) async fn establish(
+pub(crate) fn establish(
     pending: PendingClient,
     found: FoundBroker<Stream>,
     guard: &ConnectionGuard,
-) -> Result<JoinedStreams, ConnectionEnd> {
+) -> JoinedStreams {
     let PendingClient { stream: mut client, connect_info, mut leftover, .. } = pending;
     let FoundBroker { slot, link: mut broker, answer, .. } = found;
-    let BrokerAnswer { reply, keep_alive, attached_bytes, .. } = answer;
+    let BrokerAnswer { reply, keep_alive_s, attached_bytes, .. } = answer;
     let settings = &guard.context.settings;
-    let idle = match (&connect_info, keep_alive) {
-        (Some(connect_info), KeepAlive::Server(seconds)) => {
-            idle::mqtt(settings, connect_info.keep_alive_s, seconds)
-        }
-        (Some(connect_info), KeepAlive::Unknown) => {
-            idle::authenticating(settings, connect_info.keep_alive_s)
-        }
-        (None, _) => idle::plain(settings),
+    let idle = match &connect_info {
+        Some(connect_info) => idle::mqtt(settings, connect_info.keep_alive_s, keep_alive_s),
+        None => idle::plain(settings),
     };
     let mut packets = PacketLimiter::of(guard);
     if let Some(packets) = &mut packets {
@@ -42,7 +33,7 @@ pub(crate) async fn establish(
     let mut boundaries = Boundaries::default();
     if connect_info.is_some() {
         let mut details = guard.connection.details();
-        if let KeepAlive::Server(Some(seconds)) = keep_alive {
+        if let Some(seconds) = keep_alive_s {
             details.keep_alive_s = seconds;
         }
         boundaries = Boundaries::of(&details, &guard.context.goodbyes, broker.framing().is_some());
@@ -67,23 +58,10 @@ pub(crate) async fn establish(
     drop(leftover);
     if !reply.is_empty() {
         // These are the first bytes for the client after the handshake, whose last flight may go
-        // out with them.
-        poll_fn(|_| {
-            Poll::Ready(with_scratch(|scratch| {
-                client.poll_send_read(&reply, broker.backlog(), &mut scratch.sealed)
-            }))
-        })
-        .await
-        .map_err(|error| ConnectionEnd::with(CloseReason::ClientError, error))?;
+        // out with them. If it has gone, the forwarding still reads and delivers its last packets.
+        let _gone = with_scratch(|scratch| {
+            client.poll_send_read(&reply, broker.backlog(), &mut scratch.sealed)
+        });
     }
-    Ok(JoinedStreams {
-        client,
-        broker,
-        slot,
-        idle,
-        awaits_reply,
-        disconnect_hint,
-        packets,
-        boundaries,
-    })
+    JoinedStreams { client, broker, slot, idle, awaits_reply, disconnect_hint, packets, boundaries }
 }

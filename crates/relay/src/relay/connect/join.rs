@@ -1,6 +1,7 @@
 //! Joins a client to a broker. The client gets one CONNACK, however many brokers were tried.
 
 use super::arrival::ClientArrival;
+use super::client_side::ClientSide;
 use super::comeback::ComebackState;
 use super::dialer::FoundBroker;
 use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
@@ -10,20 +11,11 @@ use super::surroundings::SearchingClient;
 use crate::relay::forward::stream::Stream;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::settings::WithoutBroker;
-use parking_lot::Mutex;
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Poll, ready};
 use tidegate_runtime::close_reason::CloseReason;
-use tidegate_tier::joining::client::{ClientEnd, LAST_ATTEMPT_AFTER, SentAhead};
 use tidegate_tier::joining::join::{Join, Verdict};
 use tidegate_wire::mqtt;
 use tokio::time::Instant;
-
-/// Limit of what a client may send between its CONNECT and the CONNACK. Beyond that it is not read,
-/// so its end is not detected.
-const LEFTOVER_BYTES_MAX: usize = 64 * 1024;
 
 pub(crate) type JoinedBroker = FoundBroker<Stream>;
 
@@ -44,14 +36,13 @@ pub(crate) async fn join(
     if connect_info.is_none() {
         std::mem::swap(&mut early, leftover);
     }
-    let ahead = Mutex::new(std::mem::take(leftover));
     let dialer = SocketDialer {
         connection: &connection,
         context: &context,
         pool,
         connect_info,
         early: &early,
-        leftover: &ahead,
+        client: ClientSide::new(stream, leftover, guard, connect_info),
         peer,
         local,
         proxy_tlvs,
@@ -73,74 +64,28 @@ pub(crate) async fn join(
         credentials: connect_info.and_then(ConnectInfo::credentials),
         route_key: connect_info.and_then(|connect_info| connect_info.route_key.as_deref()),
         is_mqtt: connect_info.is_some(),
+        has_own_request: dialer.has_own_request(),
         started,
     };
     let mut search = BrokerSearch::new(&searcher);
     let client_end = async {
         match connect_info {
-            Some(connect_info) => read_until_end(stream, &ahead, guard, connect_info).await,
-            None => watch_for_end(stream, guard, arrival).await,
+            Some(_) => dialer.client.read_until_end().await,
+            None => dialer.client.watch_for_end(arrival.at).await,
         }
     };
     let outcome = search.run(client_end).await;
-    *leftover = std::mem::take(&mut ahead.lock());
+    let mut client = dialer.client.lock();
     if outcome.is_err() && connect_info.is_none() && context.fallback.is_some() {
         // Keep the client's early bytes for a broker of the fallback pool.
-        leftover.extend_from_slice(&early);
+        client.leftover.extend_from_slice(&early);
     }
     let found = outcome.map_err(|refusal| conclude(refusal, &search.join, &dialer))?;
     let FoundBroker { mut slot, endpoint, link: SocketLink { stream, lease, .. }, answer } = found;
     if let Some(lease) = lease {
         slot.keep(lease);
     }
-    handle_answer(FoundBroker { slot, endpoint, link: stream, answer }, &searcher, guard)
-}
-
-/// Reads what the client sends after its CONNECT into `leftover`, where it stays if this is
-/// cancelled.
-async fn read_until_end(
-    stream: &mut Stream,
-    leftover: &Mutex<Vec<u8>>,
-    guard: &mut ConnectionGuard,
-    connect_info: &ConnectInfo,
-) -> ClientEnd {
-    poll_fn(|task| {
-        // A client may wait here for seconds, and be revoked meanwhile.
-        guard.serve_recheck(stream.tls());
-        let leftover = &mut *leftover.lock();
-        while leftover.len() < LEFTOVER_BYTES_MAX {
-            let read = ready!(pin!(stream.read_into(leftover)).poll(task));
-            match read {
-                Ok(0) => return Poll::Ready(ClientEnd::Closed(SentAhead::of(leftover))),
-                Ok(_) => guard.charge_setup(connect_info.bytes.capacity() + leftover.capacity()),
-                Err(_) => return Poll::Ready(ClientEnd::Reset),
-            }
-        }
-        Poll::Pending
-    })
-    .await
-}
-
-/// A `tcp` client is not read: in a protocol in which the server sends first, it may have closed
-/// its sending side for good. So it counts as a sensor if it has closed, which only matters when
-/// the time for a sensor's attempts is over.
-async fn watch_for_end(
-    stream: &Stream,
-    guard: &mut ConnectionGuard,
-    arrival: &ClientArrival,
-) -> ClientEnd {
-    let connection = Arc::clone(&guard.connection);
-    let mut timer = pin!(connection.waker.sleep_until((arrival.at + LAST_ATTEMPT_AFTER).into()));
-    let mut is_late = false;
-    poll_fn(|task| {
-        guard.serve_recheck(stream.tls());
-        is_late = is_late || timer.as_mut().poll(task).is_ready();
-        if is_late && stream.peer_has_closed() {
-            return Poll::Ready(ClientEnd::Closed(SentAhead::Publish));
-        }
-        Poll::Pending
-    })
-    .await
+    handle_answer(FoundBroker { slot, endpoint, link: stream, answer }, &searcher, client.guard)
 }
 
 /// Completes the refusal of a client that no broker has accepted.
@@ -149,13 +94,14 @@ async fn watch_for_end(
 /// unavailable". The operator's own limits have their CONNACK.
 fn conclude(mut refusal: JoinRefusal, search: &Join, dialer: &SocketDialer<'_>) -> JoinRefusal {
     let reason = refusal.end.reason;
-    if search.is_refused()
+    if search.closes_only_this_client()
         && reason == CloseReason::ConnectFailed
         && !dialer.context.pool.fallback().is_on()
     {
         refusal.end.reason = CloseReason::ConnectRefused;
     }
     let is_asked_for = dialer.context.settings.without_broker == WithoutBroker::Connack
+        && matches!(reason, CloseReason::NoEndpoint | CloseReason::ConnectFailed)
         && !search.all_closed_without_reply();
     let has_connack = is_asked_for || reason == CloseReason::Overloaded || search.has_met_limit();
     match dialer.connect_info {
@@ -169,7 +115,7 @@ fn handle_answer(
     searcher: &SearchingClient<'_, SocketDialer<'_>>,
     guard: &mut ConnectionGuard,
 ) -> Result<JoinedBroker, JoinRefusal> {
-    let SearchingClient { dialer, credentials, started, .. } = *searcher;
+    let SearchingClient { dialer, started, .. } = *searcher;
     let took = started.elapsed();
     guard.record_answer(&found.slot, found.endpoint, took);
     let connect_info = dialer.connect_info;
@@ -187,7 +133,6 @@ fn handle_answer(
             guard.connection.details().connack = None;
             guard.record_join();
             guard.context.tallies.observe_join(took);
-            guard.context.pool.record_accepted(credentials, (started + took).into_std());
             guard.count_from_client(dialer.first_bytes().len());
             guard.count_to_client(found.answer.reply.len());
             Ok(found)
@@ -195,15 +140,6 @@ fn handle_answer(
         // Slot and socket are released before the client gets its refusal: it must not count as a
         // connection of the broker.
         Verdict::LoginDenied(_) => {
-            let details = guard.connection.details();
-            if let Some(credentials) = credentials {
-                let client = details.client(guard.connection.peer).ip();
-                guard.context.pool.record_refused(
-                    credentials,
-                    client,
-                    details.client_id.as_deref(),
-                );
-            }
             Err(JoinRefusal { end: CloseReason::ConnectRefused.into(), reply: found.answer.reply })
         }
     }

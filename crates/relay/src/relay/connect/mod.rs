@@ -5,12 +5,15 @@
 //!
 //! The search decides nothing: it performs the actions of `tidegate_tier::joining::join`. `tasks`
 //! has those that take time, and `surroundings` answers its questions. These three also run in the
-//! simulation: `dialer` is their seam, and `sockets` its real side.
+//! simulation: `dialer` is their seam, and `sockets` its real side. `client_side` reads the client
+//! meanwhile, and `authentication` relays AUTH packets.
 //!
 //! `arrival` keeps the order of one client id, `handshake` does TLS with either side, `comeback`
 //! ends the hold of a will, and `reject` closes a refused client.
 
 pub(super) mod arrival;
+mod authentication;
+mod client_side;
 pub(super) mod comeback;
 pub(super) mod dialer;
 pub(super) mod establish;

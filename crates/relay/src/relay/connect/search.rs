@@ -116,6 +116,9 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                     }
                     let input = match poll_once(timer.as_mut(), context) {
                         Poll::Ready(timeout) => timeout,
+                        Poll::Pending if matches!(task, Task::Authenticate { .. }) => {
+                            return Poll::Pending;
+                        }
                         Poll::Pending => ready!(interruption(context)),
                     };
                     match join.handle(now(), input, pool) {
@@ -185,11 +188,15 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         });
         Err(match (outcome, found) {
             (Outcome::Answered, found) => return found.ok_or_else(|| CloseReason::Internal.into()),
-            (Outcome::DeniedInTrial, found) => {
+            (Outcome::BackToFallback, found) => {
                 // The job that has closed the client would otherwise see only that it got in.
                 self.searcher.report_unserved();
                 let reply = found.map(|found| found.answer.reply).unwrap_or_default();
                 JoinRefusal { end: CloseReason::ConnectFailed.into(), reply }
+            }
+            (Outcome::RequestDenied(FailedAttempt { endpoint, failure }), _) => {
+                ConnectionEnd::with(CloseReason::ConnectRefused, format!("{endpoint}: {failure}"))
+                    .into()
             }
             (Outcome::Failed(FailedAttempt { endpoint, failure }), _) => {
                 let cause = format!("{endpoint}: {}", failure.label());
@@ -197,6 +204,13 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                 let end = ConnectionEnd::with(CloseReason::ConnectFailed, cause);
                 JoinRefusal { end, reply: reply.unwrap_or_default() }
             }
+            (Outcome::NotAuthenticated, _) => self.tasks.broken.take().unwrap_or_else(|| {
+                if !self.join.is_connected() {
+                    return CloseReason::ClientClosed.into();
+                }
+                let cause = "its enhanced authentication has taken five minutes";
+                ConnectionEnd::with(CloseReason::PrefaceTimeout, cause).into()
+            }),
             (Outcome::NoBroker(Some(error)), _) => {
                 ConnectionEnd::with(CloseReason::NoEndpoint, error).into()
             }

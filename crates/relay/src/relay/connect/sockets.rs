@@ -1,6 +1,10 @@
 //! The real [`Dialer`]: connects to a broker, sends PROXY header and CONNECT, and reads the answer.
 
-use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, Dialer, KeepAlive};
+use super::authentication::Authentication;
+use super::client_side::ClientSide;
+use super::dialer::{
+    AttemptFailure, AuthenticationEnd, BrokerAnswer, BrokerLink, Dialer, FirstAnswer,
+};
 use super::handshake::{self, HandshakeError};
 use super::pending_client::ConnectInfo;
 use crate::goodbye::Partings;
@@ -11,8 +15,8 @@ use crate::relay::forward::packets::PacketLimiter;
 use crate::relay::forward::stream::Stream;
 use crate::relay::kernel;
 use crate::relay::socket::Socket;
-use parking_lot::Mutex;
 use std::borrow::Cow;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -65,10 +69,7 @@ impl BrokerLink for SocketLink {
     }
 
     fn close_sending(&mut self) {
-        // The end must be sent now, even if the broker has not taken all before it.
-        if !self.stream.is_left_to_broker(false) && self.stream.poll_shutdown().is_pending() {
-            let _failed = self.stream.socket().shut_down();
-        }
+        self.stream.close_sending_now();
     }
 
     fn reset_on_close(&mut self) {
@@ -119,8 +120,7 @@ pub(crate) struct SocketDialer<'a> {
     pub(crate) connect_info: Option<&'a ConnectInfo>,
     /// What a `tcp` client has sent so far.
     pub(crate) early: &'a [u8],
-    /// What has come behind the CONNECT, and no broker has got.
-    pub(crate) leftover: &'a Mutex<Vec<u8>>,
+    pub(super) client: ClientSide<'a>,
     pub(crate) peer: SocketAddr,
     pub(crate) local: Option<SocketAddr>,
     pub(crate) proxy_tlvs: &'a [u8],
@@ -167,23 +167,20 @@ impl Dialer for SocketDialer<'_> {
     }
 
     fn attach_packets(&self, link: &mut SocketLink) {
-        let leftover = self.leftover.lock();
-        let allowed = PacketLimiter::allowed(&leftover, &self.context.settings, self.connection);
+        let leftover = &*self.client.lock().leftover;
+        let allowed = PacketLimiter::allowed(leftover, &self.context.settings, self.connection);
         link.attached_bytes = EarlyPacket::whole(allowed).len();
     }
 
     /// A `tcp` client has no CONNECT, and is joined when its first bytes are sent.
-    async fn exchange(&self, link: &mut SocketLink) -> Result<BrokerAnswer, AttemptFailure> {
+    async fn exchange(&self, link: &mut SocketLink) -> Result<FirstAnswer, AttemptFailure> {
         let sent = self.send_first_bytes(link).await;
         let Some(connect_info) = self.connect_info else {
             sent.map_err(|_error| ConnectFailure::TcpRefused)?;
             let reply = std::mem::take(&mut link.received);
-            return Ok(BrokerAnswer {
-                verdict: Verdict::Accepted,
-                reply,
-                keep_alive: KeepAlive::Unknown,
-                attached_bytes: 0,
-            });
+            let verdict = Verdict::Accepted;
+            let answer = BrokerAnswer { verdict, reply, keep_alive_s: None, attached_bytes: 0 };
+            return Ok(FirstAnswer::Final(answer));
         };
         if sent.is_err() {
             return Err(self.judge_close(link, false).await);
@@ -200,8 +197,15 @@ impl Dialer for SocketDialer<'_> {
         }
     }
 
+    async fn authenticate(&self, link: &mut SocketLink, reads_client: bool) -> AuthenticationEnd {
+        let SocketLink { stream: broker, received, attached_bytes: relayed, .. } = link;
+        let limiter = PacketLimiter::of(self.client.lock().guard);
+        let mut exchange = Authentication { broker, received, relayed, limiter, reads_client };
+        poll_fn(|task| exchange.poll(&mut self.client.lock(), task)).await
+    }
+
     fn send_requests(&self, link: &mut SocketLink) {
-        let leftover = std::mem::take(&mut *self.leftover.lock());
+        let leftover = std::mem::take(self.client.lock().leftover);
         let allowed = PacketLimiter::allowed(&leftover, &self.context.settings, self.connection);
         // As in `cancel_will`, they must not get in between the bytes of the CONNECT.
         if link.stream.unsent() == 0 {
@@ -220,6 +224,18 @@ impl SocketDialer<'_> {
     /// The first bytes for the broker after the PROXY header.
     pub(crate) fn first_bytes(&self) -> &[u8] {
         self.connect_info.map_or(self.early, |connect_info| connect_info.bytes.as_slice())
+    }
+
+    /// Whether the client has chosen a part of the request for its broker's WebSocket.
+    pub(crate) fn has_own_request(&self) -> bool {
+        let (Transport::Ws(upstream), Some(upgrade)) = (&self.pool.transport, self.upgrade) else {
+            return false;
+        };
+        let of_listener = self.context.settings.ws.as_ref().and_then(|own| own.rules.fixed_path());
+        upstream.path.is_none() && of_listener != Some(&upgrade.target)
+            || upgrade.target.contains('?')
+            || upgrade.protocol != "mqtt"
+            || !upgrade.lines_named(&upstream.headers).is_empty()
     }
 
     /// Connects from the least used source address of the pool, and from the next one if its ports
@@ -311,7 +327,9 @@ impl SocketDialer<'_> {
         };
         let bytes = match link.attached_bytes {
             0 => Cow::Borrowed(self.first_bytes()),
-            count => Cow::Owned([self.first_bytes(), &self.leftover.lock()[..count]].concat()),
+            count => {
+                Cow::Owned([self.first_bytes(), &self.client.lock().leftover[..count]].concat())
+            }
         };
         send(&mut link.stream, &header, &bytes).await
     }
@@ -344,46 +362,28 @@ impl SocketDialer<'_> {
         &self,
         link: &mut SocketLink,
         connect_info: &ConnectInfo,
-    ) -> Result<Option<BrokerAnswer>, AttemptFailure> {
+    ) -> Result<Option<FirstAnswer>, AttemptFailure> {
         let received = &mut link.received;
         let bytes_max = self.context.settings.preface_bytes_max;
-        let (verdict, keep_alive) =
-            match decode_first_reply(received, connect_info.version, bytes_max) {
-                Ok(Decoded::Incomplete { .. }) => return Ok(None),
-                // Enhanced authentication (MQTT 5.0 §4.12) continues between client and broker.
-                Ok(Decoded::Complete { value: FirstReply::Auth, .. }) => {
-                    (Verdict::Accepted, KeepAlive::Unknown)
-                }
-                Ok(Decoded::Complete { value: FirstReply::Connack(connack), .. }) => {
-                    if connack.is_unavailable() {
-                        let kind = ConnectFailure::ConnackUnavailable(connack.code);
-                        return Err(AttemptFailure {
-                            reply: std::mem::take(received),
-                            ..kind.into()
-                        });
-                    }
-                    if let Some(client_id) = connack.properties.assigned_client_identifier() {
-                        let mut details = self.connection.details();
-                        details.set_client_id(client_id);
-                        details.is_name_assigned = true;
-                    }
-                    if connack.session_present {
-                        self.connection.details().set_subscribed();
-                    }
-                    let verdict = if connack.is_accepted() {
-                        Verdict::Accepted
-                    } else {
-                        Verdict::LoginDenied(connack.code)
-                    };
-                    (verdict, KeepAlive::Server(connack.properties.server_keep_alive()))
-                }
-                Err(_) => {
-                    let first = received.first().copied().unwrap_or_default();
-                    return Err(ConnectFailure::NotMqtt(first).into());
-                }
-            };
-        let reply = std::mem::take(received);
-        Ok(Some(BrokerAnswer { verdict, reply, keep_alive, attached_bytes: link.attached_bytes }))
+        let connack = match decode_first_reply(received, connect_info.version, bytes_max) {
+            Ok(Decoded::Incomplete { .. }) => return Ok(None),
+            Ok(Decoded::Complete { value: FirstReply::Auth, .. }) => {
+                return Ok(Some(FirstAnswer::Challenge));
+            }
+            Ok(Decoded::Complete { value: FirstReply::Connack(connack), .. }) => connack,
+            Err(_) => {
+                let first = received.first().copied().unwrap_or_default();
+                return Err(ConnectFailure::NotMqtt(first).into());
+            }
+        };
+        if connack.is_unavailable() {
+            let kind = ConnectFailure::ConnackUnavailable(connack.code);
+            return Err(AttemptFailure { reply: std::mem::take(received), ..kind.into() });
+        }
+        let verdict = self.connection.details().record_connack(&connack);
+        let keep_alive_s = connack.properties.server_keep_alive();
+        let (reply, attached_bytes) = (std::mem::take(received), link.attached_bytes);
+        Ok(Some(FirstAnswer::Final(BrokerAnswer { verdict, reply, keep_alive_s, attached_bytes })))
     }
 
     /// The TLS handshake with the broker. The PROXY header is for whatever accepts the connection,

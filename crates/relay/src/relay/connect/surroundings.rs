@@ -42,6 +42,8 @@ pub(crate) struct SearchingClient<'a, D> {
     pub(crate) route_key: Option<&'a [u8]>,
     /// `false` on a `tcp` listener.
     pub(crate) is_mqtt: bool,
+    /// See [`JoinSettings::has_own_request`].
+    pub(crate) has_own_request: bool,
     /// When the search in this pool began.
     pub(crate) started: tokio::time::Instant,
 }
@@ -54,6 +56,7 @@ impl<D: Dialer> SearchingClient<'_, D> {
             answer_time: self.settings.answer_time(),
             attempts_max: self.settings.attempts_max,
             has_websocket: matches!(self.settings.transport, Transport::Ws(_)),
+            has_own_request: self.has_own_request,
             has_fallback: self.has_fallback,
             is_fallback: self.origin.instead_of.is_some(),
             is_mqtt: self.is_mqtt,
@@ -118,12 +121,12 @@ impl<'a, D: Dialer> PoolAccess<'a, D> {
         self.slot.as_ref().map(|(slot, _)| slot)
     }
 
-    fn record_progress(&self, progress: Progress) {
-        let Some((slot, endpoint)) = &self.slot else { return };
+    fn record_progress(&mut self, progress: Progress) {
+        let Some((slot, endpoint)) = &mut self.slot else { return };
         let mut details = self.searcher.connection.details();
         slot.record_progress(progress, self.searcher.reported(&details));
         match progress {
-            Progress::Unanswered(_) => {
+            Progress::Unanswered(_) | Progress::Challenged(_) => {
                 let origin = Arc::clone(self.searcher.origin);
                 details.awaited = Some(Box::new(AwaitedBroker { endpoint: *endpoint, origin }));
             }

@@ -1,7 +1,11 @@
 //! Performs the actions of a search that take time, and those on its connection to a broker.
 
-use super::dialer::{AttemptFailure, BrokerAnswer, BrokerLink, Dialer};
+use super::dialer::{
+    AttemptFailure, AuthenticationEnd, BrokerAnswer, BrokerLink, Dialer, FirstAnswer,
+};
+use super::pending_client::JoinRefusal;
 use super::surroundings::SearchingClient;
+use crate::relay::end::ConnectionEnd;
 use std::time::Instant;
 use tidegate_brokers::pool::{PickOutcome, Slot};
 use tidegate_tier::balance::PickRefusal;
@@ -25,6 +29,8 @@ pub(super) struct SearchTasks<'a, D: Dialer> {
     pub(super) answer: Option<BrokerAnswer>,
     /// The last CONNACK with which a broker has refused the client.
     pub(super) refusal: Vec<u8>,
+    /// How an enhanced authentication has ended without a CONNACK.
+    pub(super) broken: Option<JoinRefusal>,
 }
 
 /// What a wait takes over from the search, and gives up when it is cancelled.
@@ -38,7 +44,7 @@ pub(super) enum Awaited {
 
 impl<'a, D: Dialer> SearchTasks<'a, D> {
     pub(super) const fn new(searcher: &'a SearchingClient<'a, D>) -> Self {
-        Self { searcher, link: None, answer: None, refusal: Vec::new() }
+        Self { searcher, link: None, answer: None, refusal: Vec::new(), broken: None }
     }
 
     pub(super) async fn perform(&mut self, task: Task, awaited: Awaited) -> TaskEnd {
@@ -93,6 +99,10 @@ impl<'a, D: Dialer> SearchTasks<'a, D> {
                 let answer = dialer.exchange(link).await;
                 input = self.keep_answer(answer);
             }
+            (Task::Authenticate { reads_client }, _, Some(link)) => {
+                let end = Box::pin(dialer.authenticate(link, reads_client)).await;
+                input = self.keep_authentication(end);
+            }
             _ => std::future::pending().await,
         }
         TaskEnd::Input(input)
@@ -105,14 +115,26 @@ impl<'a, D: Dialer> SearchTasks<'a, D> {
         Input::Dialed { failure, lag: moved.into_std() - by }
     }
 
-    fn keep_answer(&mut self, answer: Result<BrokerAnswer, AttemptFailure>) -> Input {
+    fn keep_answer(&mut self, answer: Result<FirstAnswer, AttemptFailure>) -> Input {
         match answer {
-            Ok(answer) => Input::Answered(self.answer.insert(answer).verdict),
+            Ok(FirstAnswer::Challenge) => Input::Challenged,
+            Ok(FirstAnswer::Final(answer)) => Input::Answered(self.answer.insert(answer).verdict),
             Err(AttemptFailure { kind, reply, is_orderly_close }) => {
                 if !reply.is_empty() {
                     self.refusal = reply;
                 }
                 Input::Failed { failure: kind, is_orderly_close }
+            }
+        }
+    }
+
+    fn keep_authentication(&mut self, end: AuthenticationEnd) -> Input {
+        match end {
+            AuthenticationEnd::Connack(answer) => self.keep_answer(Ok(FirstAnswer::Final(answer))),
+            AuthenticationEnd::ClientEnded(end) => Input::ClientEnded(end),
+            AuthenticationEnd::Broken { reason, cause, reply } => {
+                self.broken = Some(JoinRefusal { end: ConnectionEnd::with(reason, cause), reply });
+                Input::Done
             }
         }
     }

@@ -118,13 +118,6 @@ impl Direction {
         self.position.is_between()
     }
 
-    /// Whether the last packet was an AUTH. Then the CONNACK may be still to come, and no
-    /// DISCONNECT may precede it [MQTT-3.14.0-1].
-    pub(crate) const fn is_authenticating(&self) -> bool {
-        const AUTH_TYPE: u8 = 15;
-        self.position.packet_type() == AUTH_TYPE
-    }
-
     /// Whether the last packet was a DISCONNECT, as far as that is known.
     pub(crate) fn ended_with_disconnect(&self) -> bool {
         const DISCONNECT_TYPE: u8 = 14;

@@ -365,7 +365,6 @@ impl Relay {
         };
         let can_send = self.down.is_followed()
             && self.down.is_between_packets()
-            && !self.down.is_authenticating()
             && self.guard.connection.details().is_mqtt_5();
         if can_send {
             let packet = mqtt::disconnect(code);

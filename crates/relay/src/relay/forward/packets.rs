@@ -43,8 +43,17 @@ impl PacketLimiter {
         connection: &Connection,
     ) -> &'b [u8] {
         let Some(mut limiter) = Self::new(settings, connection) else { return bytes };
-        let now = Instant::now().into_std();
-        &bytes[..limiter.inspector.evaluate(&limiter.limits, bytes, now).pass]
+        &bytes[..limiter.check_quietly(bytes).0]
+    }
+
+    /// Returns how many of the client's bytes may be forwarded, and the rule that the rest violates.
+    /// It neither counts nor pauses, because the same bytes are checked again after the CONNACK.
+    pub(crate) fn check_quietly(&mut self, bytes: &[u8]) -> (usize, Option<Breach>) {
+        let verdict = self.inspector.evaluate(&self.limits, bytes, Instant::now().into_std());
+        match verdict.action {
+            InspectionAction::Close(breach) if !self.limits.shadow => (verdict.pass, Some(breach)),
+            _ => (verdict.pass, None),
+        }
     }
 
     fn new(settings: &Settings, connection: &Connection) -> Option<Box<Self>> {

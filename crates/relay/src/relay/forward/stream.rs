@@ -373,6 +373,14 @@ impl Stream {
         Poll::Ready(socket.shut_down())
     }
 
+    /// Closes the sending direction even if the peer has not taken all before, unless it is a broker
+    /// that is to close first.
+    pub(crate) fn close_sending_now(&mut self) {
+        if !self.is_left_to_broker(false) && self.poll_shutdown().is_pending() {
+            let _failed = self.socket.shut_down();
+        }
+    }
+
     /// Whether the peer is a broker that is to close first, if nothing more is sent. Such a stream
     /// is not shut down, but detached and left to [`crate::goodbye::Partings`].
     pub(crate) fn first_close(&self, is_planned: bool) -> FirstClose {

@@ -1,12 +1,12 @@
 //! The steps of a [`Join`](super::Join) at one broker, from the slot to the report.
 
 use super::{
-    Action, AfterReport, Attempt, Broker, JoinNotice, Leave, Milestone, Outcome, Pick, Request,
-    State, Step, Surroundings, Task, Verdict,
+    Action, AfterReport, Attempt, Broker, Input, JoinNotice, Leave, Milestone, Outcome, Pick,
+    Request, State, Step, Surroundings, Task, Verdict,
 };
 use crate::balance::WAIT_MAX;
 use crate::event::ConnectFailure;
-use crate::joining::client::{ClientState, LoginEnd, SentAhead};
+use crate::joining::client::{ClientEnd, ClientState, LoginEnd, SentAhead};
 use crate::joining::failover::{
     AttemptEnd, Destination, NextStep, PROMPT, RETRY_PAUSE, Situation, next_step, timed_out,
 };
@@ -59,7 +59,20 @@ impl<P: Surroundings> Step<'_, P> {
         }
     }
 
-    pub(super) fn unreached(&mut self, attempt: Attempt, kind: ConnectFailure) -> Action {
+    /// A status about the client's own request is a denial, like that of a wrong password.
+    pub(super) fn upgrade_failed(&mut self, attempt: Attempt, failure: ConnectFailure) -> Action {
+        if !(self.join.settings.has_own_request && failure.denies_request()) {
+            return self.unreached(attempt, failure);
+        }
+        let failed = FailedAttempt { endpoint: attempt.broker.endpoint, failure };
+        self.join.failed.push(failed);
+        let after = AfterReport::Finish(Outcome::RequestDenied(failed));
+        let report =
+            self.report(attempt, AttemptResult::RequestDenied, AttemptFault::Client, after);
+        Action::Report(AttemptReport { is_failed_login: true, ..report }, None)
+    }
+
+    fn unreached(&mut self, attempt: Attempt, kind: ConnectFailure) -> Action {
         let report = self.fail(attempt, Failure::new(kind, AttemptEnd::before_connect(kind)));
         Action::Report(report, None)
     }
@@ -188,18 +201,79 @@ impl<P: Surroundings> Step<'_, P> {
         request: Request,
         verdict: Verdict,
     ) -> Action {
+        let report = self.judge(attempt, verdict, self.now, AfterReport::Finish(Outcome::Answered));
+        let is_failed_login = report.is_failed_login && request.end.is_none();
+        let login_took = self.login_took(request);
+        Action::Report(AttemptReport { is_failed_login, login_took, ..report }, None)
+    }
+
+    /// How long the rest takes is up to the client, so the broker counts as having answered.
+    pub(super) fn challenged(&mut self, attempt: Attempt, request: Request) -> Action {
+        self.notify(Progress::Challenged(attempt.latency(self.now)));
+        self.enter(
+            State::Authenticating { attempt, since: self.now },
+            Task::Authenticate { reads_client: request.end.is_none() },
+        )
+    }
+
+    pub(super) fn authenticating(
+        &mut self,
+        attempt: Attempt,
+        since: Instant,
+        input: Input,
+    ) -> Action {
+        let report = match input {
+            Input::Answered(verdict) => AttemptReport {
+                login_took: Some(attempt.latency(since)),
+                ..self.judge(attempt, verdict, since, AfterReport::FinishBound(Outcome::Answered))
+            },
+            Input::ClientEnded(ClientEnd::Closed(sent) | ClientEnd::Reset(sent)) => {
+                let has_published = sent == SentAhead::Publish;
+                self.join.client =
+                    if has_published { ClientState::Published } else { ClientState::HalfClosed };
+                self.join.closed_at = Some(self.now);
+                return Action::Begin(Task::Authenticate { reads_client: false });
+            }
+            Input::Done => self.end_authentication(attempt),
+            // The broker may still accept the client, so its will is cancelled.
+            Input::Timeout | Input::Cancelled => {
+                let has_client_ended = !self.join.is_connected();
+                let end = if has_client_ended { LoginEnd::Close } else { LoginEnd::Disconnect };
+                let leave =
+                    Leave { sent_at: since, end, is_begun: has_client_ended, has_client_ended };
+                return Action::Report(self.end_authentication(attempt), Some(leave));
+            }
+            _ => return Action::Continue,
+        };
+        Action::Report(report, None)
+    }
+
+    /// Any client can bring this end about, so it is no evidence against the broker.
+    fn end_authentication(&mut self, attempt: Attempt) -> AttemptReport {
+        self.join.refusals.code = None;
+        let result = AttemptResult::Abandoned(Abandoned::Authenticating);
+        let after = AfterReport::FinishBound(Outcome::NotAuthenticated);
+        self.report(attempt, result, AttemptFault::Client, after)
+    }
+
+    /// The report of a CONNACK from a broker that has first answered at `answered_at`.
+    fn judge(
+        &mut self,
+        attempt: Attempt,
+        verdict: Verdict,
+        answered_at: Instant,
+        after: AfterReport,
+    ) -> AttemptReport {
         let (result, fault, code) = match verdict {
             Verdict::Accepted => (AttemptResult::Accepted, AttemptFault::Unknown, None),
             Verdict::LoginDenied(code) => (AttemptResult::Denied, AttemptFault::Client, Some(code)),
         };
         self.join.refusals.code = code;
-        let report = AttemptReport {
-            took: (self.now - attempt.started).saturating_sub(attempt.excused),
-            is_failed_login: code.is_some() && request.end.is_none(),
-            login_took: self.login_took(request),
-            ..self.report(attempt, result, fault, AfterReport::Finish(Outcome::Answered))
-        };
-        Action::Report(report, None)
+        AttemptReport {
+            took: attempt.latency(answered_at),
+            is_failed_login: code.is_some(),
+            ..self.report(attempt, result, fault, after)
+        }
     }
 
     pub(super) fn login_failed(

@@ -24,6 +24,8 @@ pub struct JoinSettings {
     pub attempts_max: u32,
     /// The pool's brokers are reached by WebSocket.
     pub has_websocket: bool,
+    /// The client has chosen a part of the request for that WebSocket, such as its path.
+    pub has_own_request: bool,
     /// Another pool takes over if this one fails.
     pub has_fallback: bool,
     /// This pool has taken over for another one.
@@ -60,8 +62,10 @@ pub enum Input {
     },
     /// The broker's API refuses connections.
     ApiClosed,
-    /// The broker has answered the CONNECT, and the client is to get that answer.
+    /// The broker has sent a CONNACK that the client is to get.
     Answered(Verdict),
+    /// The broker has answered the CONNECT with an AUTH packet (MQTT 5.0 §4.12).
+    Challenged,
     /// The request for a WebSocket or the CONNECT has failed.
     Failed {
         /// The cause.
@@ -94,7 +98,7 @@ pub enum Picked {
 /// What a broker has decided about a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The client is in, or goes on with its enhanced authentication.
+    /// The client is in.
     Accepted,
     /// The CONNACK has this code, which is about the client and not about the broker's load.
     LoginDenied(u8),
@@ -158,13 +162,21 @@ pub enum Task {
     Upgrade(EndpointId),
     /// Connect to the broker's API. It may end with [`Input::ApiClosed`].
     CheckApi(EndpointId),
-    /// Send the CONNECT. It ends with [`Input::Answered`] or [`Input::Failed`].
+    /// Send the CONNECT. It ends with [`Input::Answered`], [`Input::Challenged`] or
+    /// [`Input::Failed`].
     LogIn {
         /// The client's other packets go with it.
         attaches_packets: bool,
     },
     /// Pass on the requests and the close of a client that has given up, and go on with `LogIn`.
     PassOnClose(SentAhead, LoginEnd),
+    /// Relay between client and broker until the CONNACK, which is [`Input::Answered`]. It ends with
+    /// [`Input::ClientEnded`] when it has relayed that end. No other input comes meanwhile, except
+    /// `Timeout` and `Cancelled`.
+    Authenticate {
+        /// The client's end has not been relayed.
+        reads_client: bool,
+    },
 }
 
 /// How a connection is left whose request has no answer.
@@ -185,8 +197,12 @@ pub struct Leave {
 pub enum Outcome {
     /// The client gets the answer of its last broker.
     Answered,
+    /// The broker has denied the client's own request for a WebSocket.
+    RequestDenied(FailedAttempt),
+    /// The enhanced authentication has ended without a CONNACK.
+    NotAuthenticated,
     /// The broker has denied a client that only tested this pool, and that returns to the fallback.
-    DeniedInTrial,
+    BackToFallback,
     /// Nobody waits for an answer.
     ClientGone,
     /// The pool's `admission` has refused the client.

@@ -20,6 +20,7 @@
 //! | `CheckingApi` | the broker's API | the check's timeout * |
 //! | `ReleasingWillLast` | the end of its hold | the hold's timeout * |
 //! | `LoggingIn` | the CONNACK | see [`Milestone`], and [`ClientState::patience`] |
+//! | `Authenticating` | the CONNACK, after AUTH packets | [`WAIT_MAX`], and [`ClientState::patience`] |
 //!
 //! \* The task has that limit itself. `New`, `Picking` and `Reporting` take no time.
 //!
@@ -61,10 +62,10 @@ const SHOWN_AFTER: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug)]
 enum State {
     New,
-    Outage(Patience),
+    Outage(WaitLimit),
     Admission { since: Instant },
     ReleasingWill,
-    Predecessor { since: Instant, patience: Patience },
+    Predecessor { since: Instant, limit: WaitLimit },
     Paused { until: Instant, pause: Pause },
     Picking { pick: Pick, allows_last_resort: bool },
     NoCapacity { pick: Pick, next_at: Instant, until: Instant },
@@ -76,13 +77,14 @@ enum State {
     CheckingApi { attempt: Attempt, since: Instant },
     ReleasingWillLast { attempt: Attempt, since: Instant },
     LoggingIn(Attempt, Request),
+    Authenticating { attempt: Attempt, since: Instant },
     Reporting(AfterReport),
     Over,
 }
 
 /// A wait that ends sooner for a client that has closed by then.
 #[derive(Clone, Copy, Debug)]
-struct Patience {
+struct WaitLimit {
     until: Instant,
     if_closed: Instant,
 }
@@ -157,6 +159,8 @@ enum AfterReport {
     NextAttempt,
     RetryAt(Instant),
     Finish(Outcome),
+    /// The client has exchanged packets with its broker, so it can go nowhere else.
+    FinishBound(Outcome),
 }
 
 /// What the brokers have said that have read the CONNECT and did not accept it.
@@ -232,19 +236,15 @@ impl Join {
     /// When [`Input::Timeout`] is due. `None`: the running task has a limit of its own.
     pub fn deadline(&self) -> Option<Instant> {
         match self.state {
-            State::Outage(patience) | State::Predecessor { patience, .. } => {
-                Some(patience.until.min(patience.if_closed))
+            State::Outage(limit) | State::Predecessor { limit, .. } => {
+                Some(limit.until.min(limit.if_closed))
             }
             State::Paused { until, .. } | State::FirstProbe { until, .. } => Some(until),
             State::NoCapacity { next_at, .. } => Some(next_at),
             State::Queued { since, .. } => Some(since + WAIT_MAX),
             State::Upgrading(_, request) => Some(request.deadline()),
-            State::LoggingIn(_, request) => {
-                let waits_until =
-                    |closed_at| request.sent_at.max(closed_at) + self.client.patience();
-                let own = request.deadline();
-                Some(self.closed_at.map(waits_until).map_or(own, |until| until.min(own)))
-            }
+            State::LoggingIn(_, request) => Some(self.or_gone(request.deadline(), request.sent_at)),
+            State::Authenticating { since, .. } => Some(self.or_gone(since + WAIT_MAX, since)),
             State::Admission { .. }
             | State::ReleasingWill
             | State::Claiming(_)
@@ -258,26 +258,35 @@ impl Join {
         }
     }
 
+    /// The deadline of a wait for a broker that has begun at `since`, for a client that may have
+    /// closed.
+    fn or_gone(&self, deadline: Instant, since: Instant) -> Instant {
+        let gone_at = self.closed_at.map(|closed_at| closed_at.max(since) + self.client.patience());
+        gone_at.map_or(deadline, |gone_at| gone_at.min(deadline))
+    }
+
     /// Takes an input. One that the state does not expect changes nothing.
     pub fn handle(&mut self, now: Instant, input: Input, pool: &mut impl Surroundings) -> Action {
         let step = &mut Step { join: self, pool, now };
         match (step.join.state, input) {
-            (State::Over, _) => Action::Continue,
             (State::Reporting(after), Input::Done) => step.after_report(after),
-            (State::Reporting(_), _) => Action::Continue,
+            (State::Reporting(_) | State::Over, _) => Action::Continue,
+            (State::Authenticating { attempt, since }, _) => {
+                step.authenticating(attempt, since, input)
+            }
             (_, Input::ClientEnded(end)) => step.client_ended(end),
             (_, Input::FallbackBegan) => step.fallback_began(),
             (_, Input::Cancelled) => step.break_off(Outcome::ClientGone),
 
             (State::New, Input::Done) => step.begin(),
             (State::Outage(_), Input::Done) => step.outage_ended(true),
-            (State::Outage(patience), Input::Timeout) => step.outage_timed_out(patience),
+            (State::Outage(limit), Input::Timeout) => step.outage_timed_out(limit),
             (State::Admission { since }, Input::Done) => step.admitted(since),
             (State::Admission { .. }, Input::NotAdmitted) => step.finish(Outcome::NotAdmitted),
             (State::ReleasingWill, Input::Done) => step.next_attempt(),
             (State::Predecessor { since, .. }, Input::Done) => step.predecessor_left(since),
-            (State::Predecessor { since, patience }, Input::Timeout) => {
-                step.predecessor_timed_out(since, patience)
+            (State::Predecessor { since, limit }, Input::Timeout) => {
+                step.predecessor_timed_out(since, limit)
             }
             (State::Paused { pause, .. }, Input::Timeout) => step.pause_ended(pause),
             (State::Picking { pick, allows_last_resort }, Input::Picked(picked)) => {
@@ -302,7 +311,7 @@ impl Join {
             }
             (State::Upgrading(attempt, _), Input::Done) => step.reached(attempt),
             (State::Upgrading(attempt, _), Input::Failed { failure, .. }) => {
-                step.unreached(attempt, failure)
+                step.upgrade_failed(attempt, failure)
             }
             (State::CheckingApi { attempt, since }, Input::Done) => step.api_open(attempt, since),
             (State::CheckingApi { attempt, .. }, Input::ApiClosed) => step.api_closed(attempt),
@@ -311,6 +320,9 @@ impl Join {
             }
             (State::LoggingIn(attempt, request), Input::Answered(verdict)) => {
                 step.answered(attempt, request, verdict)
+            }
+            (State::LoggingIn(attempt, request), Input::Challenged) => {
+                step.challenged(attempt, request)
             }
             (State::LoggingIn(attempt, request), Input::Failed { failure, is_orderly_close }) => {
                 step.login_failed(attempt, request, failure, is_orderly_close)
@@ -358,7 +370,7 @@ impl Join {
     }
 
     /// Whether the brokers close the connections of this one client, and not those of all.
-    pub const fn is_refused(&self) -> bool {
+    pub const fn closes_only_this_client(&self) -> bool {
         self.refusals.is_of_client && self.all_closed_without_reply()
     }
 
@@ -376,6 +388,10 @@ impl Join {
 impl Attempt {
     fn excusing(self, wait: Duration) -> Self {
         Self { excused: self.excused + wait, ..self }
+    }
+
+    fn latency(self, answered_at: Instant) -> Duration {
+        (answered_at - self.started).saturating_sub(self.excused)
     }
 }
 
@@ -453,20 +469,32 @@ impl<P: Surroundings> Step<'_, P> {
             AfterReport::NextAttempt => self.next_attempt(),
             AfterReport::RetryAt(until) => self.pause(until, Pause::SameBroker),
             AfterReport::Finish(outcome) => self.finish(outcome),
+            AfterReport::FinishBound(outcome) => {
+                self.conclude(outcome);
+                Action::Finish(outcome)
+            }
         }
     }
 
     /// Ends a search that has no open attempt.
-    fn finish(&mut self, mut outcome: Outcome) -> Action {
+    fn finish(&mut self, outcome: Outcome) -> Action {
+        let is_denied = self.conclude(outcome) == Some(FallbackReport::Denied);
+        let goes_back = is_denied && self.pool.has_fallen_back();
+        Action::Finish(if goes_back { Outcome::BackToFallback } else { outcome })
+    }
+
+    /// Returns what the pool's fallback has been told.
+    fn conclude(&mut self, outcome: Outcome) -> Option<FallbackReport> {
         self.join.state = State::Over;
-        if !self.join.settings.has_fallback {
-            return Action::Finish(outcome);
-        }
         let report = match outcome {
+            _ if !self.join.settings.has_fallback => return None,
             Outcome::Answered if self.join.refusals.code.is_none() => FallbackReport::Served,
             Outcome::Answered => FallbackReport::Denied,
+            // These show neither that the pool works, nor that it fails. But a test of it is over.
+            Outcome::RequestDenied(_) if self.pool.has_fallen_back() => FallbackReport::Denied,
+            Outcome::RequestDenied(_) | Outcome::NotAuthenticated => return None,
             Outcome::ClientGone | Outcome::NotAdmitted if self.join.failed.is_empty() => {
-                return Action::Finish(outcome);
+                return None;
             }
             _ => FallbackReport::Unserved {
                 cause: UnservedCause::Failed,
@@ -474,9 +502,6 @@ impl<P: Surroundings> Step<'_, P> {
             },
         };
         self.pool.notify(JoinNotice::Fallback(report));
-        if report == FallbackReport::Denied && self.pool.has_fallen_back() {
-            outcome = Outcome::DeniedInTrial;
-        }
-        Action::Finish(outcome)
+        Some(report)
     }
 }

@@ -2,8 +2,8 @@
 //! broker is left.
 
 use super::{
-    Action, Broker, GRACE, JoinNotice, Outcome, PICK_INTERVAL, Patience, Pause, Pick, PickError,
-    PickOptions, Picked, ProbeState, State, Step, Surroundings, Task,
+    Action, Broker, GRACE, JoinNotice, Outcome, PICK_INTERVAL, Pause, Pick, PickError, PickOptions,
+    Picked, ProbeState, State, Step, Surroundings, Task, WaitLimit,
 };
 use crate::balance::PickRefusal;
 use crate::event::ConnectFailure;
@@ -19,31 +19,31 @@ use std::time::Instant;
 impl<P: Surroundings> Step<'_, P> {
     pub(super) fn begin(&mut self) -> Action {
         match self.outage_wait() {
-            Some(patience) => self.await_outage_end(patience),
+            Some(limit) => self.await_outage_end(limit),
             None => self.await_admission(),
         }
     }
 
     /// How long the client waits for a broker, if the pool has none and it may. In a pool with a
     /// fallback, [`Pause::Fallback`] is that wait.
-    fn outage_wait(&self) -> Option<Patience> {
+    fn outage_wait(&self) -> Option<WaitLimit> {
         let until = self.pool.outage().until.filter(|until| self.now < *until)?;
         let may_wait = !self.join.settings.has_fallback
             && self.join.attempts.may_outlast_outage(self.join.client)
             && self.now < self.last_start();
         let until = until.min(self.join.times_out_at);
-        may_wait.then(|| Patience { until, if_closed: self.last_start_if_closed() })
+        may_wait.then(|| WaitLimit { until, if_closed: self.last_start_if_closed() })
     }
 
-    fn await_outage_end(&mut self, patience: Patience) -> Action {
+    fn await_outage_end(&mut self, limit: WaitLimit) -> Action {
         self.pool.notify(JoinNotice::Unserved);
-        self.enter(State::Outage(patience), Task::AwaitOutageEnd)
+        self.enter(State::Outage(limit), Task::AwaitOutageEnd)
     }
 
-    pub(super) fn outage_timed_out(&mut self, patience: Patience) -> Action {
+    pub(super) fn outage_timed_out(&mut self, limit: WaitLimit) -> Action {
         // A broker may have begun to answer meanwhile.
-        match self.rest_of(patience).or_else(|| self.outage_wait()) {
-            Some(patience) => self.stay(State::Outage(patience)),
+        match self.rest_of(limit).or_else(|| self.outage_wait()) {
+            Some(limit) => self.stay(State::Outage(limit)),
             None => self.outage_ended(false),
         }
     }
@@ -91,9 +91,9 @@ impl<P: Surroundings> Step<'_, P> {
     }
 
     /// What a connected client still waits when one that has closed would stop.
-    fn rest_of(&self, Patience { until, .. }: Patience) -> Option<Patience> {
+    fn rest_of(&self, WaitLimit { until, .. }: WaitLimit) -> Option<WaitLimit> {
         (self.join.is_connected() && self.now < until)
-            .then_some(Patience { until, if_closed: until })
+            .then_some(WaitLimit { until, if_closed: until })
     }
 
     /// Whether a TCP connect has timed out, as at a broker whose listen queue is full. Its health
@@ -115,13 +115,14 @@ impl<P: Surroundings> Step<'_, P> {
         if !self.join.attempts.has_next(self.join.client) || self.now >= last_start {
             return self.out_of_attempts();
         }
-        if let Some(patience) = self.outage_wait() {
-            return self.await_outage_end(patience);
+        if let Some(limit) = self.outage_wait() {
+            return self.await_outage_end(limit);
         }
         if let Some(until) = self.pool.predecessor() {
-            let patience = Patience { until, if_closed: self.last_start_if_closed() - LAST_CHANCE };
-            if self.now < patience.if_closed || self.join.is_connected() {
-                let state = State::Predecessor { since: self.now, patience };
+            let last_chance = self.last_start_if_closed().checked_sub(LAST_CHANCE);
+            let limit = WaitLimit { until, if_closed: last_chance.unwrap_or(self.now) };
+            if self.now < limit.if_closed || self.join.is_connected() {
+                let state = State::Predecessor { since: self.now, limit };
                 return self.enter(state, Task::AwaitPredecessor);
             }
         }
@@ -137,9 +138,9 @@ impl<P: Surroundings> Step<'_, P> {
         self.pick(Pick { since: self.now, last_start, may_claim: true })
     }
 
-    pub(super) fn predecessor_timed_out(&mut self, since: Instant, patience: Patience) -> Action {
-        match self.rest_of(patience) {
-            Some(patience) => self.stay(State::Predecessor { since, patience }),
+    pub(super) fn predecessor_timed_out(&mut self, since: Instant, limit: WaitLimit) -> Action {
+        match self.rest_of(limit) {
+            Some(limit) => self.stay(State::Predecessor { since, limit }),
             None => self.predecessor_left(since),
         }
     }
@@ -266,8 +267,8 @@ impl<P: Surroundings> Step<'_, P> {
 
     fn out_of_attempts(&mut self) -> Action {
         let outcome = self.refusal();
-        if let Some(patience) = self.outage_wait() {
-            self.await_outage_end(patience)
+        if let Some(limit) = self.outage_wait() {
+            self.await_outage_end(limit)
         } else if outcome == Outcome::ClientGone || !self.join.settings.has_fallback {
             self.finish(outcome)
         } else if unserved::is_rejected(self.failures()) || self.join.attempts.is_over() {

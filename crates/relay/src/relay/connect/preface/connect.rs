@@ -10,7 +10,8 @@ use std::io;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt;
 use tidegate_wire::mqtt::{
-    Connect, ConnectError, Decoded, RewriteContext, Version, decode_connect, packet_bytes_max,
+    Connect, ConnectError, Decoded, EarlyPacket, RewriteContext, Version, decode_connect,
+    packet_bytes_max,
 };
 use tidegate_wire::proxy_protocol::Tlvs;
 use tokio::time::Instant;
@@ -37,9 +38,11 @@ pub(super) async fn read(
                     // broker, that would close the newer session and
                     // publish its will. But a sensor may have sent its message behind the CONNECT,
                     // and that would be lost.
-                    let has_published =
-                        bytes.get(consumed).is_some_and(|next| next >> 4 == PUBLISH);
-                    if !has_published && client.stream.closed_in_backlog(accepted) {
+                    let has_published = || {
+                        bytes.get(consumed).is_some_and(|next| next >> 4 == PUBLISH)
+                            || EarlyPacket::find(&bytes[consumed..]) == Some(EarlyPacket::Publish)
+                    };
+                    if client.stream.closed_in_backlog(accepted) && !has_published() {
                         record_connect(guard, &value);
                         return Err(closed_in_backlog().into());
                     }

@@ -18,6 +18,7 @@ const DEFAULTS: JoinSettings = JoinSettings {
     answer_time: Duration::from_secs(5),
     attempts_max: 5,
     has_websocket: false,
+    has_own_request: false,
     has_fallback: false,
     is_fallback: false,
     is_mqtt: true,
@@ -235,9 +236,13 @@ impl Play {
             Action::Begin(Task::AwaitProbe(_)) => &[Held::Slot],
             Action::Begin(Task::ReleaseWill) => &[Held::Nothing, Held::Attempt],
             Action::Begin(
-                Task::Upgrade(_) | Task::CheckApi(_) | Task::LogIn { .. } | Task::PassOnClose(..),
+                Task::Authenticate { .. }
+                | Task::Upgrade(_)
+                | Task::CheckApi(_)
+                | Task::LogIn { .. }
+                | Task::PassOnClose(..),
             ) => &[Held::Attempt],
-            Action::Finish(Outcome::Answered | Outcome::DeniedInTrial) => &[Held::Answer],
+            Action::Finish(Outcome::Answered | Outcome::BackToFallback) => &[Held::Answer],
             // Both give up a slot whose broker has not been dialled.
             Action::Pick(_) | Action::Finish(_) if self.held == Held::Slot => {
                 return self.pass(Held::Slot, Held::Nothing);
@@ -268,7 +273,9 @@ impl Play {
             None | Some(Task::AwaitCapacity(_) | Task::AwaitPick) => self.slot(),
             Some(Task::Sleep) => Input::Timeout,
             Some(Task::Dial { .. }) => DIALED,
-            Some(Task::LogIn { .. } | Task::PassOnClose(..)) => ACCEPTED,
+            Some(Task::LogIn { .. } | Task::PassOnClose(..) | Task::Authenticate { .. }) => {
+                ACCEPTED
+            }
             Some(_) => Input::Done,
         }
     }

@@ -10,11 +10,12 @@ const INPUTS_MAX: usize = 6;
 const CONNECT_TIMEOUT: Duration = ms(2000);
 const OTHER_TIMEOUT: Duration = ms(500);
 
-const CLIENT_ENDS: [Input; 4] = [
+const CLIENT_ENDS: [Input; 5] = [
     closed(SentAhead::Nothing),
     closed(SentAhead::Publish),
     closed(SentAhead::Disconnect),
-    Input::ClientEnded(ClientEnd::Reset),
+    Input::ClientEnded(ClientEnd::Reset(SentAhead::Nothing)),
+    Input::ClientEnded(ClientEnd::Reset(SentAhead::Publish)),
 ];
 
 /// A play, and what its judgement needs to know.
@@ -47,12 +48,19 @@ impl Sequence {
                 vec![DIALED, PORT_CLOSED, dialed(Some(ConnectFailure::DialTimeout))]
             }
             Action::Begin(Task::Upgrade(_)) => {
-                vec![Input::Done, failed(ConnectFailure::UpgradeRefused(404))]
+                let refused = |status| failed(ConnectFailure::UpgradeRefused(status));
+                vec![Input::Done, refused(404), refused(503)]
             }
             Action::Begin(Task::CheckApi(_)) => vec![Input::Done, Input::ApiClosed],
             Action::Begin(Task::LogIn { .. } | Task::PassOnClose(..)) => {
                 let reset = failed(ConnectFailure::ClosedBeforeConnack);
-                vec![ACCEPTED, DENIED, BUSY, CLOSED, reset, failed(ConnectFailure::ClosedUnread)]
+                let unread = failed(ConnectFailure::ClosedUnread);
+                vec![ACCEPTED, DENIED, Input::Challenged, BUSY, CLOSED, reset, unread]
+            }
+            Action::Begin(Task::Authenticate { reads_client }) => {
+                let ends = CLIENT_ENDS.into_iter().filter(|_| reads_client);
+                let others = [ACCEPTED, DENIED, Input::Done, Input::Timeout, Input::Cancelled];
+                return ends.chain(others).collect();
             }
             _ => vec![Input::Done],
         };
@@ -99,13 +107,13 @@ impl Sequence {
     fn check_time(&self) {
         let play = &self.play;
         assert!(play.inputs.len() < 1000, "it does not end: {play:#?}");
-        let own = play.elapsed() - self.queued;
+        let own = play.elapsed().saturating_sub(self.queued);
         let stall = play.reports.iter().map(|report| report.took).max().unwrap_or_default();
         let last_start = DEFAULTS.join_timeout + stall * u32::from(play.join.has_excused_stall);
         let limit = match play.task() {
             Some(Task::Dial { .. }) => last_start,
-            // The last attempt: a connect, an upgrade, the API, the will and a login.
-            _ => last_start + CONNECT_TIMEOUT + 2 * OTHER_TIMEOUT + 2 * WAIT_MAX,
+            // The last attempt: a connect, an upgrade, the API, the will, a login and its AUTH.
+            _ => last_start + CONNECT_TIMEOUT + 2 * OTHER_TIMEOUT + 3 * WAIT_MAX,
         };
         assert!(own <= limit, "it is late: {play:#?}");
     }
@@ -164,7 +172,10 @@ impl Sequence {
 }
 
 fn has_published(input: Input) -> bool {
-    input == closed(SentAhead::Publish)
+    let Input::ClientEnded(ClientEnd::Closed(sent) | ClientEnd::Reset(sent)) = input else {
+        return false;
+    };
+    sent == SentAhead::Publish
 }
 
 fn explore(settings: JoinSettings, change: impl FnOnce(&mut FakePool, Instant)) {
@@ -193,7 +204,7 @@ fn with_every_wait_on_the_way() {
 
 #[test]
 fn with_a_websocket() {
-    explore(JoinSettings { has_websocket: true, ..DEFAULTS }, |_, _| ());
+    explore(JoinSettings { has_websocket: true, has_own_request: true, ..DEFAULTS }, |_, _| ());
 }
 
 #[test]

@@ -96,7 +96,9 @@ fn each_report_says_whose_fault_the_end_was() {
     let mut play = Play::new(DEFAULTS, |pool, _| pool.refuses_only_client = true);
     play.until_login().input(CLOSED).until_login().input(CLOSED);
     assert_eq!(play.faults(), [AttemptFault::Client; 2]);
-    assert!(play.join.is_refused() && matches!(play.outcome(), Some(Outcome::Failed(_))));
+    assert!(
+        play.join.closes_only_this_client() && matches!(play.outcome(), Some(Outcome::Failed(_)))
+    );
 }
 
 #[test]
@@ -138,10 +140,67 @@ fn the_close_of_a_client_that_gives_up_is_passed_on_and_counts_as_one_failed_log
 
 #[test]
 fn a_denied_client_returns_to_a_fallback_that_is_on() {
-    for (is_on, expected) in [(false, Outcome::Answered), (true, Outcome::DeniedInTrial)] {
+    for (is_on, expected) in [(false, Outcome::Answered), (true, Outcome::BackToFallback)] {
         let settings = JoinSettings { has_fallback: true, ..DEFAULTS };
         let mut play = Play::new(settings, |pool, _| pool.has_fallen_back = is_on);
         assert_eq!(play.until_login().input(DENIED).outcome(), Some(expected));
         assert_eq!(play.pool.notices.last(), Some(&JoinNotice::Fallback(FallbackReport::Denied)));
     }
+}
+
+#[test]
+fn only_a_4xx_for_the_clients_own_request_is_a_denial() {
+    for (has_own_request, status, is_denial) in [
+        (true, 404, true),
+        (true, 401, true),
+        (true, 408, false),
+        (true, 429, false),
+        (true, 503, false),
+        (true, 301, false),
+        (false, 404, false),
+    ] {
+        let settings =
+            JoinSettings { has_websocket: true, has_own_request, has_fallback: true, ..DEFAULTS };
+        let mut play = Play::with(settings);
+        play.until(|task| matches!(task, Task::Upgrade(_)));
+        play.input(failed(ConnectFailure::UpgradeRefused(status)));
+        if is_denial {
+            assert!(matches!(play.outcome(), Some(Outcome::RequestDenied(_))), "{status}");
+            assert_eq!(play.faults(), [AttemptFault::Client]);
+            assert_eq!(play.pool.notices, [], "the fallback learns nothing");
+        } else {
+            assert!(matches!(play.action, Action::Pick(_)), "{status}");
+            assert_eq!(play.faults(), [AttemptFault::Unknown]);
+        }
+    }
+}
+
+#[test]
+fn after_a_challenge_the_connack_decides_and_the_clients_time_is_not_the_brokers() {
+    for (connack, result, code) in
+        [(ACCEPTED, AttemptResult::Accepted, None), (DENIED, AttemptResult::Denied, Some(0x87))]
+    {
+        let settings = JoinSettings { has_fallback: true, ..DEFAULTS };
+        let mut play = Play::new(settings, |pool, _| pool.has_fallen_back = true);
+        play.until_login().after(ms(5)).input(Input::Challenged);
+        assert_eq!(
+            play.pool.notices.last(),
+            Some(&JoinNotice::Attempt(Progress::Challenged(ms(5))))
+        );
+        play.after(ms(60_000)).input(Input::FallbackBegan).input(connack);
+        assert_eq!((play.outcome(), play.join.refusal_code()), (Some(Outcome::Answered), code));
+        assert_eq!((play.reports[0].result, play.reports[0].took), (result, ms(5)));
+    }
+}
+
+#[test]
+fn an_authentication_that_stalls_ends_after_five_minutes_and_blames_no_broker() {
+    let mut play = Play::with(DEFAULTS);
+    play.until_login().input(Input::Challenged);
+    let mut left = play.clone();
+    assert_eq!(wait_for_end(&mut play), (Outcome::NotAuthenticated, 300_000));
+    assert_eq!(play.faults(), [AttemptFault::Client]);
+    assert_eq!(play.leave.unwrap().end, LoginEnd::Disconnect, "its will is cancelled");
+    left.after(ms(1000)).input(closed(SentAhead::Other));
+    assert_eq!(wait_for_end(&mut left), (Outcome::NotAuthenticated, 6000), "unless it has closed");
 }

@@ -3,12 +3,10 @@
 
 use super::Pool;
 use super::slot::{Slot, SlotStage};
-use parking_lot::MutexGuard;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_runtime::clock::now;
-use tidegate_tier::balance::Picker;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure, PoolEvent};
 use tidegate_tier::health::served::CredentialsKey;
@@ -59,16 +57,16 @@ impl Slot {
         }
         let failure = match report.result {
             AttemptResult::Accepted | AttemptResult::Denied => {
-                let mut picker = self.pool.picker.lock();
-                if is_accepted {
-                    picker.record_session(self.key, client.credentials, at);
-                }
-                self.record_answer(picker, report.took, at);
-                self.stage = SlotStage::Established;
+                self.record_verdict(is_accepted, client, at);
+                self.record_answer(report.took, at);
                 if report.blames_earlier_brokers() {
                     suspects.0.drain(..).for_each(Suspicion::confirm);
                 }
                 return Some(self);
+            }
+            AttemptResult::RequestDenied => {
+                self.pool.record_late_answer(report.endpoint);
+                return None;
             }
             AttemptResult::Abandoned(how) => {
                 self.record_abandoned(report, how, at);
@@ -104,9 +102,10 @@ impl Slot {
     }
 
     /// Takes news of the attempt while it goes on.
-    pub fn record_progress(&self, progress: Progress, client: ReportedClient<'_>) {
+    pub fn record_progress(&mut self, progress: Progress, client: ReportedClient<'_>) {
         let pool = &self.pool;
         match progress {
+            Progress::Challenged(latency) => self.record_answer(latency, now()),
             Progress::Reached(started) => {
                 let endpoint = self.endpoint();
                 pool.stops.lock().record_reached(endpoint, started);
@@ -132,8 +131,25 @@ impl Slot {
         }
     }
 
-    /// Counts the pending connection as established.
-    fn record_answer(&self, mut picker: MutexGuard<'_, Picker>, latency: Duration, at: Instant) {
+    fn record_verdict(&self, is_accepted: bool, client: ReportedClient<'_>, at: Instant) {
+        let pool = &self.pool;
+        if is_accepted {
+            pool.picker.lock().record_session(self.key, client.credentials, at);
+            pool.service.lock().record_accepted(at);
+        }
+        match client.credentials {
+            Some(key) if is_accepted => pool.served.lock().record_login(key, at),
+            Some(key) => pool.served.lock().record_refusal(key, client.address, client.id, at),
+            None => {}
+        }
+    }
+
+    /// The broker's first answer makes the connection an established one.
+    fn record_answer(&mut self, latency: Duration, at: Instant) {
+        if std::mem::replace(&mut self.stage, SlotStage::Established) != SlotStage::Pending {
+            return;
+        }
+        let mut picker = self.pool.picker.lock();
         picker.record_latency(self.key, latency, at);
         let (endpoint, is_calm) = (picker.endpoint(self.key), picker.is_calm());
         let has_passed = picker.established(self.key, at).is_passed_by(self.why());
