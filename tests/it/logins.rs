@@ -126,13 +126,24 @@ async fn an_authentication_is_no_way_around_the_limits() {
     assert_eq!(rest(&mut socket).await, AUTH);
     drop(client);
     rig.wait_closed("own", "packet_refused", 1.0).await;
+}
 
+#[tokio::test]
+async fn a_large_message_behind_the_last_auth_packet_follows_the_connack() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start(&[broker.addr()], "", "");
     let (mut client, mut socket) = challenged(&rig.plain(), &broker).await;
-    let flood = AUTH.repeat(32 * 1024);
-    let (_sent, received) = tokio::join!(client.write_all(&flood), rest(&mut socket));
-    assert!((128 * 1024..flood.len()).contains(&received.len()), "{}", received.len());
-    drop(client);
-    rig.wait_closed("mqtt", "preface_too_large", 1.0).await;
+    let message = publish(Version::V5, "t", &vec![7; 300_000], 0, 0);
+    let packets = [AUTH, &message].concat();
+    let serve = async {
+        expect(&mut socket, AUTH).await;
+        // Time to read up to the limit.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        socket.write_all(CONNACK_V5).await.unwrap();
+        expect(&mut socket, &message).await;
+    };
+    tokio::join!(client.write_all(&packets), serve).0.unwrap();
+    expect(&mut client, CONNACK_V5).await;
 }
 
 #[tokio::test]

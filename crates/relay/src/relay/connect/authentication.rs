@@ -15,8 +15,8 @@ use tidegate_tier::joining::client::{ClientEnd, SentAhead};
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{Decoded, EarlyPacket, FirstReply, Version, decode_first_reply};
 
-/// The limit for one packet of the broker, and for all that the client sends. The data of an AUTH
-/// packet has 64 KiB at most.
+/// The limit for one packet of the broker, and for what is read from the client before the CONNACK.
+/// The data of an AUTH packet has 64 KiB at most.
 const BYTES_MAX: usize = 128 * 1024;
 
 type Progress = Poll<ControlFlow<AuthenticationEnd>>;
@@ -70,8 +70,7 @@ impl Authentication<'_> {
             };
         }
         if client.leftover.len() >= BYTES_MAX {
-            let cause = "it has sent 128 KiB in its enhanced authentication";
-            return self.broken(CloseReason::PrefaceTooLarge, cause);
+            return Poll::Pending;
         }
         let end = match ready!(client.poll_read(task)) {
             Ok(0) => ClientEnd::Closed,
@@ -88,6 +87,8 @@ impl Authentication<'_> {
         }
         let reason = match decode_first_reply(self.received, Version::V5, BYTES_MAX) {
             Ok(Decoded::Complete { value: FirstReply::Connack(connack), .. }) => {
+                // The rest of `leftover` must not overtake what is buffered.
+                let _gone = ready!(self.broker.poll_flush());
                 let verdict = client.guard.connection.details().record_connack(&connack);
                 let keep_alive_s = connack.properties.server_keep_alive();
                 let attached_bytes = *self.relayed - self.forget_auth_packets(client);

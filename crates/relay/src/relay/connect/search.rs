@@ -13,6 +13,7 @@ use tidegate_brokers::pool::{Overloaded, PickOutcome, PickReason};
 use tidegate_runtime::clock::now;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::balance::PickRefusal;
+use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::joining::client::ClientEnd;
 use tidegate_tier::joining::failover::AttemptEnd;
 use tidegate_tier::joining::join::{Action, Input, Join, Leave, Outcome, Picked, Task};
@@ -28,6 +29,8 @@ pub(crate) struct BrokerSearch<'a, D: Dialer> {
     pool: PoolAccess<'a, D>,
     /// A claim, or a place in a broker's queue, until the wait for it begins.
     pick: Option<PickOutcome>,
+    /// The broker of the last report.
+    last_broker: Option<EndpointId>,
 }
 
 impl<'a, D: Dialer> BrokerSearch<'a, D> {
@@ -35,7 +38,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         let (settings, arrival) = (searcher.join_settings(), searcher.arrival);
         let join = Join::new(settings, arrival.client(), arrival.at, searcher.started.into_std());
         let (tasks, pool) = (SearchTasks::new(searcher), PoolAccess::new(searcher));
-        Self { searcher, join, tasks, pool, pick: None }
+        Self { searcher, join, tasks, pool, pick: None, last_broker: None }
     }
 
     /// Searches until a broker answers, the client has gone, or the pool's fallback takes over.
@@ -154,6 +157,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
 
     fn report(&mut self, report: &AttemptReport, leave: Option<Leave>) {
         let Some((slot, endpoint)) = self.pool.slot.take() else { return };
+        self.last_broker = Some(endpoint);
         if let Some(leave) = leave {
             self.tasks.leave(leave, &slot);
         }
@@ -204,13 +208,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                 let end = ConnectionEnd::with(CloseReason::ConnectFailed, cause);
                 JoinRefusal { end, reply: reply.unwrap_or_default() }
             }
-            (Outcome::NotAuthenticated, _) => self.tasks.broken.take().unwrap_or_else(|| {
-                if !self.join.is_connected() {
-                    return CloseReason::ClientClosed.into();
-                }
-                let cause = "its enhanced authentication has taken five minutes";
-                ConnectionEnd::with(CloseReason::PrefaceTimeout, cause).into()
-            }),
+            (Outcome::NotAuthenticated, _) => self.not_authenticated(),
             (Outcome::NoBroker(Some(error)), _) => {
                 ConnectionEnd::with(CloseReason::NoEndpoint, error).into()
             }
@@ -220,6 +218,17 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             }
             (Outcome::ClientGone, _) => CloseReason::ClientGone.into(),
         })
+    }
+
+    fn not_authenticated(&mut self) -> JoinRefusal {
+        let (reason, cause, reply) = self.tasks.broken.take().unwrap_or_else(|| {
+            let is_connected = self.join.is_connected();
+            let reason =
+                if is_connected { CloseReason::PrefaceTimeout } else { CloseReason::ClientClosed };
+            (reason, "the enhanced authentication has timed out", Vec::new())
+        });
+        let broker = self.last_broker.map(|endpoint| format!("{endpoint}: ")).unwrap_or_default();
+        JoinRefusal { end: ConnectionEnd::with(reason, format!("{broker}{cause}")), reply }
     }
 
     /// Stores the number of attempts and the last failures, for `tidegate why` and the access log.

@@ -3,11 +3,10 @@
 use super::dialer::{
     AttemptFailure, AuthenticationEnd, BrokerAnswer, BrokerLink, Dialer, FirstAnswer,
 };
-use super::pending_client::JoinRefusal;
 use super::surroundings::SearchingClient;
-use crate::relay::end::ConnectionEnd;
 use std::time::Instant;
 use tidegate_brokers::pool::{PickOutcome, Slot};
+use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::balance::PickRefusal;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::joining::client::{LoginEnd, SentAhead};
@@ -29,8 +28,8 @@ pub(super) struct SearchTasks<'a, D: Dialer> {
     pub(super) answer: Option<BrokerAnswer>,
     /// The last CONNACK with which a broker has refused the client.
     pub(super) refusal: Vec<u8>,
-    /// How an enhanced authentication has ended without a CONNACK.
-    pub(super) broken: Option<JoinRefusal>,
+    /// The fields of [`AuthenticationEnd::Broken`].
+    pub(super) broken: Option<(CloseReason, &'static str, Vec<u8>)>,
 }
 
 /// What a wait takes over from the search, and gives up when it is cancelled.
@@ -133,7 +132,7 @@ impl<'a, D: Dialer> SearchTasks<'a, D> {
             AuthenticationEnd::Connack(answer) => self.keep_answer(Ok(FirstAnswer::Final(answer))),
             AuthenticationEnd::ClientEnded(end) => Input::ClientEnded(end),
             AuthenticationEnd::Broken { reason, cause, reply } => {
-                self.broken = Some(JoinRefusal { end: ConnectionEnd::with(reason, cause), reply });
+                self.broken = Some((reason, cause, reply));
                 Input::Done
             }
         }
