@@ -9,6 +9,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 use tidegate_brokers::pool::{Overloaded, PickOutcome, PickReason};
 use tidegate_runtime::clock::now;
 use tidegate_runtime::close_reason::CloseReason;
@@ -31,14 +32,17 @@ pub(crate) struct BrokerSearch<'a, D: Dialer> {
     pick: Option<PickOutcome>,
     /// The broker of the last report.
     last_broker: Option<EndpointId>,
+    /// When the last task has ended. The other actions take no time, and share this reading.
+    now: Instant,
 }
 
 impl<'a, D: Dialer> BrokerSearch<'a, D> {
     pub(crate) fn new(searcher: &'a SearchingClient<'a, D>) -> Self {
         let (settings, arrival) = (searcher.join_settings(), searcher.arrival);
-        let join = Join::new(settings, arrival.client(), arrival.at, searcher.started.into_std());
+        let now = searcher.started.into_std();
+        let join = Join::new(settings, arrival.client(), arrival.at, now);
         let (tasks, pool) = (SearchTasks::new(searcher), PoolAccess::new(searcher));
-        Self { searcher, join, tasks, pool, pick: None, last_broker: None }
+        Self { searcher, join, tasks, pool, pick: None, last_broker: None, now }
     }
 
     /// Searches until a broker answers, the client has gone, or the pool's fallback takes over.
@@ -69,7 +73,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                     self.pool.slot = None;
                     let request =
                         searcher.pick_request(self.join.excluded(), options.allows_last_resort);
-                    self.keep_pick(searcher.pool.try_pick(now(), &request, options.may_claim))
+                    self.keep_pick(searcher.pool.try_pick(self.now, &request, options.may_claim))
                 }
                 Action::Begin(task) => self.perform(task, &mut interruption).await,
                 Action::Continue => self.perform(Task::Sleep, &mut interruption).await,
@@ -83,7 +87,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     }
 
     fn handle(&mut self, input: Input) -> Action {
-        self.join.handle(now(), input, &mut self.pool)
+        self.join.handle(self.now, input, &mut self.pool)
     }
 
     /// Runs a task until it ends, or until another input ends it. Its result comes first, so that a
@@ -104,7 +108,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         let end = {
             let mut running = pin!(tasks.perform(task, awaited.unwrap_or(Awaited::Nothing)));
             let (mut timer, mut timer_at) = (pin!(None), None);
-            let timeout = |at: std::time::Instant| async move {
+            let timeout = |at: Instant| async move {
                 dialer.sleep_until(at.into()).await;
                 Input::Timeout
             };
@@ -113,9 +117,10 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                     if let Poll::Ready(end) = running.as_mut().poll(context) {
                         return Poll::Ready(Ok(end));
                     }
-                    if timer.is_none() || timer_at != join.deadline() {
-                        timer_at = join.deadline();
-                        timer.set(timer_at.map(timeout));
+                    let deadline = join.deadline();
+                    if deadline != timer.as_ref().as_pin_ref().and(timer_at) {
+                        timer_at = deadline;
+                        timer.set(deadline.map(timeout));
                     }
                     let input = match poll_once(timer.as_mut(), context) {
                         Poll::Ready(timeout) => timeout,
@@ -132,6 +137,7 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             });
             ended.await
         };
+        self.now = now();
         match end {
             Ok(TaskEnd::Input(input)) => self.handle(input),
             Ok(TaskEnd::Picked(picked)) => self.keep_pick(picked),
@@ -161,12 +167,12 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         if let Some(leave) = leave {
             self.tasks.leave(leave, &slot);
         }
-        let link = self.tasks.link.take_if(|_| self.tasks.answer.is_none());
         match report.result {
+            AttemptResult::Accepted | AttemptResult::Denied => {}
             AttemptResult::Failed(_, AttemptEnd::NoConnack) => {
-                self.pool.abandoned.extend(link.map(|link| (endpoint, link)));
+                self.pool.abandoned.extend(self.tasks.link.take().map(|link| (endpoint, link)));
             }
-            _ => drop(link),
+            _ => self.tasks.link = None,
         }
         let mut details = self.searcher.connection.details();
         details.awaited = None;
@@ -183,40 +189,39 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
 
     fn finish(&mut self, outcome: Outcome) -> SearchResult<D::Link> {
         self.record_attempts();
-        let found = self.pool.slot.take().zip(self.tasks.link.take()).zip(self.tasks.answer.take());
-        let found = found.map(|(((slot, endpoint), link), answer)| FoundBroker {
-            slot,
-            endpoint,
-            link,
-            answer,
-        });
-        Err(match (outcome, found) {
-            (Outcome::Answered, found) => return found.ok_or_else(|| CloseReason::Internal.into()),
-            (Outcome::BackToFallback, found) => {
+        if outcome == Outcome::Answered
+            && let Some((slot, endpoint)) = self.pool.slot.take()
+            && let Some(link) = self.tasks.link.take()
+            && let Some(answer) = self.tasks.answer.take()
+        {
+            return Ok(FoundBroker { slot, endpoint, link, answer });
+        }
+        (self.pool.slot, self.tasks.link) = (None, None);
+        Err(match outcome {
+            Outcome::Answered => CloseReason::Internal.into(),
+            Outcome::BackToFallback => {
                 // The job that has closed the client would otherwise see only that it got in.
                 self.searcher.report_unserved();
-                let reply = found.map(|found| found.answer.reply).unwrap_or_default();
+                let reply = self.tasks.answer.take().map(|answer| answer.reply).unwrap_or_default();
                 JoinRefusal { end: CloseReason::ConnectFailed.into(), reply }
             }
-            (Outcome::RequestDenied(FailedAttempt { endpoint, failure }), _) => {
+            Outcome::RequestDenied(FailedAttempt { endpoint, failure }) => {
                 ConnectionEnd::with(CloseReason::ConnectRefused, format!("{endpoint}: {failure}"))
                     .into()
             }
-            (Outcome::Failed(FailedAttempt { endpoint, failure }), _) => {
+            Outcome::Failed(FailedAttempt { endpoint, failure }) => {
                 let cause = format!("{endpoint}: {}", failure.label());
                 let reply = self.join.refusal_code().map(|_| self.tasks.refusal.clone());
                 let end = ConnectionEnd::with(CloseReason::ConnectFailed, cause);
                 JoinRefusal { end, reply: reply.unwrap_or_default() }
             }
-            (Outcome::NotAuthenticated, _) => self.not_authenticated(),
-            (Outcome::NoBroker(Some(error)), _) => {
+            Outcome::NotAuthenticated => self.not_authenticated(),
+            Outcome::NoBroker(Some(error)) => {
                 ConnectionEnd::with(CloseReason::NoEndpoint, error).into()
             }
-            (Outcome::NoBroker(None), _) => CloseReason::NoEndpoint.into(),
-            (Outcome::NotAdmitted, _) => {
-                ConnectionEnd::with(CloseReason::Overloaded, Overloaded).into()
-            }
-            (Outcome::ClientGone, _) => CloseReason::ClientGone.into(),
+            Outcome::NoBroker(None) => CloseReason::NoEndpoint.into(),
+            Outcome::NotAdmitted => ConnectionEnd::with(CloseReason::Overloaded, Overloaded).into(),
+            Outcome::ClientGone => CloseReason::ClientGone.into(),
         })
     }
 
@@ -247,7 +252,8 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
 impl<D: Dialer> Drop for BrokerSearch<'_, D> {
     fn drop(&mut self) {
         if self.pool.slot.is_some()
-            && let Action::Report(report, leave) = self.handle(Input::Cancelled)
+            && let Action::Report(report, leave) =
+                self.join.handle(now(), Input::Cancelled, &mut self.pool)
         {
             self.report(&report, leave);
         }

@@ -155,6 +155,10 @@ impl<D: Dialer> Surroundings for PoolAccess<'_, D> {
         self.searcher.pool.outage()
     }
 
+    fn has_admission(&self) -> bool {
+        self.searcher.pool.intake_counts().is_some()
+    }
+
     fn has_open_broker(&self) -> bool {
         self.searcher.pool.has_open_endpoint()
     }

@@ -4,7 +4,7 @@ use super::dialer::{
     AttemptFailure, AuthenticationEnd, BrokerAnswer, BrokerLink, Dialer, FirstAnswer,
 };
 use super::surroundings::SearchingClient;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tidegate_brokers::pool::{PickOutcome, Slot};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::balance::PickRefusal;
@@ -111,7 +111,8 @@ impl<'a, D: Dialer> SearchTasks<'a, D> {
         let mut moved = by.into();
         let reached = self.searcher.dialer.reach(endpoint, &mut moved).await;
         let failure = reached.map(|link| self.link = Some(link)).err();
-        Input::Dialed { failure, lag: moved.into_std() - by }
+        let moved = moved.into_std();
+        Input::Dialed { failure, lag: if moved > by { moved - by } else { Duration::ZERO } }
     }
 
     fn keep_answer(&mut self, answer: Result<FirstAnswer, AttemptFailure>) -> Input {

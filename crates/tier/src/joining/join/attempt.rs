@@ -35,7 +35,9 @@ impl Failure {
 impl<P: Surroundings> Step<'_, P> {
     pub(super) fn dial(&mut self, pick: Pick, broker: Broker) -> Action {
         let join = &mut *self.join;
-        join.postpone(self.now - pick.since);
+        if self.now > pick.since {
+            join.postpone(self.now - pick.since);
+        }
         join.begun = join.begun.saturating_add(1);
         let (by, is_retry) = (join.times_out_at, join.begun > 1);
         let attempt = Attempt { broker, started: self.now, excused: Duration::ZERO };
@@ -48,7 +50,9 @@ impl<P: Surroundings> Step<'_, P> {
         failure: Option<ConnectFailure>,
         lag: Duration,
     ) -> Action {
-        self.join.postpone(lag);
+        if !lag.is_zero() {
+            self.join.postpone(lag);
+        }
         match failure {
             Some(failure) => self.unreached(attempt, failure),
             None if self.join.settings.has_websocket => {
@@ -269,10 +273,15 @@ impl<P: Surroundings> Step<'_, P> {
             Verdict::LoginDenied(code) => (AttemptResult::Denied, AttemptFault::Client, Some(code)),
         };
         self.join.refusals.code = code;
+        self.join.state = State::Reporting(after);
         AttemptReport {
+            endpoint: attempt.broker.endpoint,
+            started: attempt.started,
             took: attempt.latency(answered_at),
+            result,
+            fault,
             is_failed_login: code.is_some(),
-            ..self.report(attempt, result, fault, after)
+            login_took: None,
         }
     }
 

@@ -275,6 +275,9 @@ pub trait Surroundings {
     /// How long the pool's clients wait while it has no broker.
     fn outage(&self) -> OutageWait;
 
+    /// Whether the pool has a budget for new connections.
+    fn has_admission(&self) -> bool;
+
     /// Whether any broker takes new clients, if it has room.
     fn has_open_broker(&self) -> bool;
 

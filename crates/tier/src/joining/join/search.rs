@@ -59,6 +59,9 @@ impl<P: Surroundings> Step<'_, P> {
     }
 
     fn await_admission(&mut self) -> Action {
+        if !self.pool.has_admission() {
+            return self.release_will();
+        }
         self.enter(State::Admission { since: self.now }, Task::AwaitAdmission)
     }
 

@@ -73,6 +73,9 @@ impl Surroundings for FakePool {
     fn outage(&self) -> OutageWait {
         self.outage
     }
+    fn has_admission(&self) -> bool {
+        true
+    }
     fn has_open_broker(&self) -> bool {
         true
     }
