@@ -1,8 +1,8 @@
 //! A pool: a named set of endpoints, the actor that evaluates them and the picker that chooses
 //! among them.
 //!
-//! [`Pool`] is the handle for all callers. [`Pool::pick`] runs on the caller's thread under one
-//! short mutex. One task, the actor, evaluates what [`Pool::events`] receives, and is the only
+//! [`Pool`] is the handle for all callers. [`Pool::try_pick`] runs on the caller's thread under
+//! one short mutex. One task, the actor, evaluates what [`Pool::events`] receives, and is the only
 //! writer of the snapshot. The rules are in `tidegate_tier::balance` and
 //! `tidegate_tier::health::pool_state`.
 //!
