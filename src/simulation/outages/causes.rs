@@ -77,7 +77,7 @@ fn the_values_of_sensors_that_change_instances_cross_in_a_restart() {
     cause.assert_no_worse_than(6.7);
 }
 
-/// A client pauses or waits for its predecessor just then, and HAProxy's retry gets through.
+/// A client pauses or waits for its earlier connection just then, and HAProxy's retry gets through.
 #[test]
 fn a_port_that_is_open_only_between_two_faults_is_missed() {
     let cause = Cause {

@@ -84,7 +84,7 @@ impl Slot {
             }
             AttemptResult::Failed(failure, end) => {
                 if end == AttemptEnd::TcpRefused {
-                    self.pool.stops.lock().record_refused(report.endpoint, report.started);
+                    self.pool.stops.lock().record_closed_port(report.endpoint, report.started);
                 }
                 failure
             }

@@ -37,15 +37,15 @@ impl ClientLine {
         Place { line: Arc::clone(self), rank: order.enter(rank, CancellationToken::new()) }
     }
 
-    /// What tells when the predecessor of a connection leaves, and the end of the wait for it.
-    /// See [`ArrivalOrder::predecessor`].
-    pub fn predecessor(
+    /// The signal that the earlier connection has left, and the end of the wait for it.
+    /// See [`ArrivalOrder::earlier_connection`].
+    pub fn earlier_connection(
         &self,
         rank: Rank,
         extended_to: Option<Instant>,
     ) -> Option<(CancellationToken, Instant)> {
         let order = self.order.lock();
-        let (has_left, until) = order.predecessor(rank, extended_to, now())?;
+        let (has_left, until) = order.earlier_connection(rank, extended_to, now())?;
         Some((has_left.clone(), until))
     }
 }

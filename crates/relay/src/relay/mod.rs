@@ -49,7 +49,8 @@ pub use abuse_tracker::AbuseTracker;
 pub use admission::{Admission, CountedSource, NameLimitExceeded};
 pub use buffered::BufferBudget;
 pub use connect::dialer::{
-    AttemptFailure, AuthenticationEnd, BrokerAnswer, BrokerLink, Dialer, FirstAnswer,
+    AttemptFailure, AuthenticationEnd, BrokenAuthentication, BrokerAnswer, BrokerLink, Dialer,
+    FirstAnswer,
 };
 pub use connection::RevocationState;
 pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};

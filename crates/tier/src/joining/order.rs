@@ -86,7 +86,7 @@ impl<S> ArrivalOrder<S> {
     /// that each departure wakes only the next. Ask again after that.
     ///
     /// `extended_to`: closed clients have until then, because a broker has begun to answer.
-    pub fn predecessor(
+    pub fn earlier_connection(
         &self,
         rank: Rank,
         extended_to: Option<Instant>,
@@ -114,7 +114,7 @@ mod tests {
         let [second, first, twin] = [(2, "second"), (1, "first"), (2, "twin")]
             .map(|(seconds, name)| order.enter(rank("meter", seconds), name));
         let ahead = |order: &ArrivalOrder<&'static str>, rank| {
-            order.predecessor(rank, None, at(3)).map(|(name, _)| *name)
+            order.earlier_connection(rank, None, at(3)).map(|(name, _)| *name)
         };
         let expected = [None, Some("first"), Some("second"), Some("twin")];
         assert_eq!([first, second, twin, rank("meter", 2)].map(|one| ahead(&order, one)), expected);
@@ -145,9 +145,9 @@ mod tests {
         let rank = |ms| Rank::new(ClientKey::of("meter").unwrap(), at(ms));
         let mut order = ArrivalOrder::default();
         order.enter(rank(0), ());
-        assert_eq!(order.predecessor(rank(5000), None, at(9999)), Some((&(), at(10_000))));
-        assert_eq!(order.predecessor(rank(5000), None, at(10_000)), None);
-        let extended = order.predecessor(rank(5000), Some(at(12_000)), at(10_000));
+        assert_eq!(order.earlier_connection(rank(5000), None, at(9999)), Some((&(), at(10_000))));
+        assert_eq!(order.earlier_connection(rank(5000), None, at(10_000)), None);
+        let extended = order.earlier_connection(rank(5000), Some(at(12_000)), at(10_000));
         assert_eq!(extended, Some((&(), at(12_000))));
     }
 }

@@ -79,7 +79,7 @@ impl StopSigns {
     }
 
     /// A broker has refused a client's TCP connection.
-    pub fn record_refused(&mut self, broker: EndpointId, at: Instant) {
+    pub fn record_closed_port(&mut self, broker: EndpointId, at: Instant) {
         self.latest = self.latest.max(Some(at));
         self.add_stopped(broker, at);
     }
@@ -169,7 +169,7 @@ mod tests {
         }
 
         fn refuse(&mut self, broker: u8) {
-            self.signs.record_refused(endpoint(broker), self.now);
+            self.signs.record_closed_port(endpoint(broker), self.now);
         }
 
         /// How many of twelve clients wait, on average.
@@ -185,8 +185,8 @@ mod tests {
         let at = |ms| start + Duration::from_millis(ms);
         let mut signs = StopSigns::default();
         assert!(!signs.are_recent(at(0)));
-        signs.record_refused(endpoint(1), at(2000));
-        signs.record_refused(endpoint(1), at(1000));
+        signs.record_closed_port(endpoint(1), at(2000));
+        signs.record_closed_port(endpoint(1), at(1000));
         assert!(signs.are_recent(at(7999)));
         assert!(!signs.are_recent(at(8000)));
     }

@@ -68,8 +68,8 @@ impl ClientArrival {
         }
     }
 
-    /// See [`ClientLine::predecessor`].
-    pub(super) fn predecessor(
+    /// See [`ClientLine::earlier_connection`].
+    pub(super) fn earlier_connection(
         &self,
         pool: &Pool,
         key: impl FnOnce() -> Option<ClientKey>,
@@ -81,6 +81,6 @@ impl ClientArrival {
             Standing::HoldsUp(place) => place.rank(),
             Standing::Open | Standing::Aside => Rank::new(key()?, self.at),
         };
-        self.line.predecessor(rank, pool.outage().closed_clients_until)
+        self.line.earlier_connection(rank, pool.outage().closed_clients_until)
     }
 }

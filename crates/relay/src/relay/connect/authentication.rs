@@ -4,7 +4,7 @@
 //! where the forwarding counts and inspects them like those of any client that has not waited.
 
 use super::client_side::WaitingClient;
-use super::dialer::{AuthenticationEnd, BrokerAnswer};
+use super::dialer::{AuthenticationEnd, BrokenAuthentication, BrokerAnswer};
 use crate::relay::forward::packets::PacketLimiter;
 use crate::relay::forward::stream::Stream;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -132,6 +132,6 @@ impl Authentication<'_> {
 
     fn broken(&mut self, reason: CloseReason, cause: &'static str) -> Progress {
         let reply = std::mem::take(self.received);
-        Poll::Ready(Break(AuthenticationEnd::Broken { reason, cause, reply }))
+        Poll::Ready(Break(AuthenticationEnd::Broken(BrokenAuthentication { reason, cause, reply })))
     }
 }

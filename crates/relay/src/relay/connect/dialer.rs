@@ -102,14 +102,18 @@ pub enum AuthenticationEnd {
     /// The client has ended, and the broker has been told so.
     ClientEnded(ClientEnd),
     /// No CONNACK will come.
-    Broken {
-        /// The close reason of the client.
-        reason: CloseReason,
-        /// For operators.
-        cause: &'static str,
-        /// The last bytes of the broker, for the client.
-        reply: Vec<u8>,
-    },
+    Broken(BrokenAuthentication),
+}
+
+/// An enhanced authentication that has ended without the broker's CONNACK.
+#[derive(Debug)]
+pub struct BrokenAuthentication {
+    /// The close reason of the client.
+    pub reason: CloseReason,
+    /// The cause, for operators.
+    pub cause: &'static str,
+    /// The last bytes for the client.
+    pub reply: Vec<u8>,
 }
 
 /// An answer that ends the search.

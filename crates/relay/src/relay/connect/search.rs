@@ -1,6 +1,6 @@
 //! The search for a broker: the one loop that performs the actions of a [`Join`].
 
-use super::dialer::{Dialer, FoundBroker};
+use super::dialer::{BrokenAuthentication, Dialer, FoundBroker};
 use super::pending_client::JoinRefusal;
 use super::surroundings::{PoolAccess, SearchingClient};
 use super::tasks::{Awaited, SearchTasks, TaskEnd};
@@ -98,7 +98,9 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         interruption: &mut impl FnMut(&mut Context<'_>) -> Poll<Input>,
     ) -> Action {
         let awaited = match task {
-            Task::AwaitPredecessor => self.pool.predecessor.take().map(Awaited::Predecessor),
+            Task::AwaitEarlierConnection => {
+                self.pool.earlier_connection.take().map(Awaited::EarlierConnection)
+            }
             Task::AwaitPick => self.pick.take().map(Awaited::Pick),
             Task::AwaitCapacity(_) => Some(Awaited::Capacity(self.join.excluded().to_vec())),
             _ => None,
@@ -148,15 +150,15 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     fn keep_pick(&mut self, picked: Result<PickOutcome, PickRefusal>) -> Action {
         let picked = match picked {
             Ok(PickOutcome::Now(slot, endpoint)) => {
-                let is_trial = slot.why() == PickReason::HalfOpen;
+                let is_half_open = slot.why() == PickReason::HalfOpen;
                 self.pool.slot = Some((slot, endpoint));
-                Picked::Slot { endpoint, is_trial }
+                Picked::Slot { endpoint, is_half_open }
             }
             Ok(pick) => match self.pick.insert(pick) {
                 PickOutcome::Claimed(_) => Picked::Claimed,
                 _ => Picked::Queued,
             },
-            Err(refusal) => Picked::Refused(refusal),
+            Err(refusal) => Picked::NoBroker(refusal),
         };
         self.handle(Input::Picked(picked))
     }
@@ -226,12 +228,17 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     }
 
     fn not_authenticated(&mut self) -> JoinRefusal {
-        let (reason, cause, reply) = self.tasks.broken.take().unwrap_or_else(|| {
-            let is_connected = self.join.is_connected();
-            let reason =
-                if is_connected { CloseReason::PrefaceTimeout } else { CloseReason::ClientClosed };
-            (reason, "the enhanced authentication has timed out", Vec::new())
-        });
+        let BrokenAuthentication { reason, cause, reply } =
+            self.tasks.broken.take().unwrap_or_else(|| {
+                let is_connected = self.join.is_connected();
+                let reason = if is_connected {
+                    CloseReason::PrefaceTimeout
+                } else {
+                    CloseReason::ClientClosed
+                };
+                let cause = "the enhanced authentication has timed out";
+                BrokenAuthentication { reason, cause, reply: Vec::new() }
+            });
         let broker = self.last_broker.map(|endpoint| format!("{endpoint}: ")).unwrap_or_default();
         JoinRefusal { end: ConnectionEnd::with(reason, format!("{broker}{cause}")), reply }
     }

@@ -101,7 +101,7 @@ pub(super) struct PoolAccess<'a, D: Dialer> {
     /// Connections with an unanswered CONNECT. They stay open to show when their brokers close.
     pub(super) abandoned: Vec<(EndpointId, D::Link)>,
     /// Tells when the connection that holds this one up has left.
-    pub(super) predecessor: Option<CancellationToken>,
+    pub(super) earlier_connection: Option<CancellationToken>,
 }
 
 impl<'a, D: Dialer> PoolAccess<'a, D> {
@@ -113,7 +113,7 @@ impl<'a, D: Dialer> PoolAccess<'a, D> {
             slot: None,
             suspects: Suspects::default(),
             abandoned: Vec::new(),
-            predecessor: None,
+            earlier_connection: None,
         }
     }
 
@@ -167,11 +167,11 @@ impl<D: Dialer> Surroundings for PoolAccess<'_, D> {
         self.searcher.goodbyes.returns.is_any()
     }
 
-    fn predecessor(&mut self) -> Option<Instant> {
+    fn earlier_connection(&mut self) -> Option<Instant> {
         let searcher = self.searcher;
         let (has_left, until) =
-            searcher.arrival.predecessor(searcher.pool, || searcher.client_key())?;
-        self.predecessor = Some(has_left);
+            searcher.arrival.earlier_connection(searcher.pool, || searcher.client_key())?;
+        self.earlier_connection = Some(has_left);
         Some(until)
     }
 

@@ -1,12 +1,12 @@
 //! Performs the actions of a search that take time, and those on its connection to a broker.
 
 use super::dialer::{
-    AttemptFailure, AuthenticationEnd, BrokerAnswer, BrokerLink, Dialer, FirstAnswer,
+    AttemptFailure, AuthenticationEnd, BrokenAuthentication, BrokerAnswer, BrokerLink, Dialer,
+    FirstAnswer,
 };
 use super::surroundings::SearchingClient;
 use std::time::{Duration, Instant};
 use tidegate_brokers::pool::{PickOutcome, Slot};
-use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::balance::PickRefusal;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::joining::client::{LoginEnd, SentAhead};
@@ -28,14 +28,13 @@ pub(super) struct SearchTasks<'a, D: Dialer> {
     pub(super) answer: Option<BrokerAnswer>,
     /// The last CONNACK with which a broker has refused the client.
     pub(super) refusal: Vec<u8>,
-    /// The fields of [`AuthenticationEnd::Broken`].
-    pub(super) broken: Option<(CloseReason, &'static str, Vec<u8>)>,
+    pub(super) broken: Option<BrokenAuthentication>,
 }
 
 /// What a wait takes over from the search, and gives up when it is cancelled.
 pub(super) enum Awaited {
     Nothing,
-    Predecessor(CancellationToken),
+    EarlierConnection(CancellationToken),
     Pick(PickOutcome),
     /// Capacity at any broker but these.
     Capacity(Vec<EndpointId>),
@@ -63,7 +62,9 @@ impl<'a, D: Dialer> SearchTasks<'a, D> {
                 let returns = &searcher.goodbyes.returns;
                 searcher.comeback.release(returns, searcher.origin, connection, sleep_until).await;
             }
-            (Task::AwaitPredecessor, Awaited::Predecessor(it), _) => it.cancelled().await,
+            (Task::AwaitEarlierConnection, Awaited::EarlierConnection(it), _) => {
+                it.cancelled().await
+            }
             (Task::AwaitCapacity(options), Awaited::Capacity(excluded), _) => {
                 let request = searcher.pick_request(&excluded, options.allows_last_resort);
                 let picked = pool.pick_or_await_capacity(&request, options.may_claim).await;
@@ -132,8 +133,8 @@ impl<'a, D: Dialer> SearchTasks<'a, D> {
         match end {
             AuthenticationEnd::Connack(answer) => self.keep_answer(Ok(FirstAnswer::Final(answer))),
             AuthenticationEnd::ClientEnded(end) => Input::ClientEnded(end),
-            AuthenticationEnd::Broken { reason, cause, reply } => {
-                self.broken = Some((reason, cause, reply));
+            AuthenticationEnd::Broken(broken) => {
+                self.broken = Some(broken);
                 Input::Done
             }
         }

@@ -273,15 +273,10 @@ impl<P: Surroundings> Step<'_, P> {
             Verdict::LoginDenied(code) => (AttemptResult::Denied, AttemptFault::Client, Some(code)),
         };
         self.join.refusals.code = code;
-        self.join.state = State::Reporting(after);
         AttemptReport {
-            endpoint: attempt.broker.endpoint,
-            started: attempt.started,
             took: attempt.latency(answered_at),
-            result,
-            fault,
             is_failed_login: code.is_some(),
-            login_took: None,
+            ..self.report(attempt, result, fault, after)
         }
     }
 
@@ -416,7 +411,7 @@ impl<P: Surroundings> Step<'_, P> {
             restart_time: self.pool.restart_time(),
             join_timeout,
             has_connack_timeout: self.join.settings.connack_timeout.is_some(),
-            has_retry_budget: attempt.broker.is_trial || self.pool.allows_retry(),
+            has_retry_budget: attempt.broker.is_half_open || self.pool.allows_retry(),
             is_first_attempt: self.join.begun == 1,
             was_refused: self.join.attempts.was_refused(),
         }
@@ -425,7 +420,7 @@ impl<P: Surroundings> Step<'_, P> {
     fn refused(&mut self, attempt: Attempt, failure: Failure) -> (AttemptResult, AttemptFault) {
         let (was_refused, refusals) = (self.join.attempts.was_refused(), &mut self.join.refusals);
         if !was_refused {
-            refusals.is_of_trial = attempt.broker.is_trial;
+            refusals.is_of_half_open = attempt.broker.is_half_open;
         }
         refusals.code = match failure.kind {
             ConnectFailure::ConnackUnavailable(code) => Some(code),
@@ -438,7 +433,7 @@ impl<P: Surroundings> Step<'_, P> {
         let result = AttemptResult::Refused {
             failure: failure.kind,
             is_prompt: failure.end != AttemptEnd::LateRefusal,
-            spends_retry: was_refused && !refusals.is_of_trial,
+            spends_retry: was_refused && !refusals.is_of_half_open,
         };
         let is_of_client = failure.is_orderly_close && refusals.is_of_client;
         (result, if is_of_client { AttemptFault::Client } else { AttemptFault::Unknown })

@@ -83,7 +83,7 @@ pub enum Picked {
         /// The broker.
         endpoint: EndpointId,
         /// The broker was ejected, and this client tests it.
-        is_trial: bool,
+        is_half_open: bool,
     },
     /// The other members have to answer a claim first.
     Claimed,
@@ -92,7 +92,7 @@ pub enum Picked {
     /// The brokers have changed during the wait.
     Outdated,
     /// The pool has no broker for the client.
-    Refused(PickRefusal),
+    NoBroker(PickRefusal),
 }
 
 /// What a broker has decided about a client.
@@ -141,8 +141,8 @@ pub enum Task {
     AwaitAdmission,
     /// End the hold of the client's will, if it has one.
     ReleaseWill,
-    /// Wait until the connection that [`Surroundings::predecessor`] has found has left.
-    AwaitPredecessor,
+    /// Wait until the connection that [`Surroundings::earlier_connection`] has found has left.
+    AwaitEarlierConnection,
     /// Pick once more. After a refusal, wait for free capacity before [`Input::Picked`].
     AwaitCapacity(PickOptions),
     /// Wait for the answer to a claim, or in the broker's queue. It ends with [`Input::Picked`].
@@ -285,7 +285,7 @@ pub trait Surroundings {
     fn expects_returns(&self) -> bool;
 
     /// Until when an earlier connection of the client's id holds it up, if one does.
-    fn predecessor(&mut self) -> Option<Instant>;
+    fn earlier_connection(&mut self) -> Option<Instant>;
 
     /// See [`StopSigns::is_turn_of_stopped`](crate::joining::stops::StopSigns::is_turn_of_stopped).
     fn is_turn_of_stopped(&mut self, ticket: &mut Option<TurnTicket>, now: Instant) -> bool;

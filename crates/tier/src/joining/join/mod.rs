@@ -9,7 +9,7 @@
 //! | `Outage` | a broker to come back | until the pool's [wait](super::outage) or `join_timeout` ends |
 //! | `Admission` | the pool's `admission` | its `max_wait` * |
 //! | `ReleasingWill` | the end of its hold | the hold's timeout * |
-//! | `Predecessor` | an earlier connection of its client id | as in [`order`](super::order) |
+//! | `EarlierConnection` | another connection of its client id | as in [`order`](super::order) |
 //! | `Paused` | nothing but time | see [`Pause`] |
 //! | `NoCapacity` | any broker to become eligible, or to have room | [`GRACE`] |
 //! | `Claiming` | the other members' answer | `CLAIM_WAIT` * |
@@ -65,7 +65,7 @@ enum State {
     Outage(WaitLimit),
     Admission { since: Instant },
     ReleasingWill,
-    Predecessor { since: Instant, limit: WaitLimit },
+    EarlierConnection { since: Instant, limit: WaitLimit },
     Paused { until: Instant, pause: Pause },
     Picking { pick: Pick, allows_last_resort: bool },
     NoCapacity { pick: Pick, next_at: Instant, until: Instant },
@@ -117,7 +117,7 @@ struct Pick {
 #[derive(Clone, Copy, Debug)]
 struct Broker {
     endpoint: EndpointId,
-    is_trial: bool,
+    is_half_open: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -171,7 +171,7 @@ struct Refusals {
     /// The first refusal came from a half-open broker. The retry then needs no budget: while many
     /// clients are refused and the budget is spent, the trial could never fail and eject the
     /// broker again.
-    is_of_trial: bool,
+    is_of_half_open: bool,
     /// How many have closed in order, without a CONNACK.
     closes: u16,
     /// The last of those has refused only this client, as far as the pool can tell.
@@ -236,7 +236,7 @@ impl Join {
     /// When [`Input::Timeout`] is due. `None`: the running task has a limit of its own.
     pub fn deadline(&self) -> Option<Instant> {
         match self.state {
-            State::Outage(limit) | State::Predecessor { limit, .. } => {
+            State::Outage(limit) | State::EarlierConnection { limit, .. } => {
                 Some(limit.until.min(limit.if_closed))
             }
             State::Paused { until, .. } | State::FirstProbe { until, .. } => Some(until),
@@ -284,9 +284,11 @@ impl Join {
             (State::Admission { since }, Input::Done) => step.admitted(since),
             (State::Admission { .. }, Input::NotAdmitted) => step.finish(Outcome::NotAdmitted),
             (State::ReleasingWill, Input::Done) => step.next_attempt(),
-            (State::Predecessor { since, .. }, Input::Done) => step.predecessor_left(since),
-            (State::Predecessor { since, limit }, Input::Timeout) => {
-                step.predecessor_timed_out(since, limit)
+            (State::EarlierConnection { since, .. }, Input::Done) => {
+                step.earlier_connection_left(since)
+            }
+            (State::EarlierConnection { since, limit }, Input::Timeout) => {
+                step.earlier_connection_timed_out(since, limit)
             }
             (State::Paused { pause, .. }, Input::Timeout) => step.pause_ended(pause),
             (State::Picking { pick, allows_last_resort }, Input::Picked(picked)) => {

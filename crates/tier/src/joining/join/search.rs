@@ -121,12 +121,12 @@ impl<P: Surroundings> Step<'_, P> {
         if let Some(limit) = self.outage_wait() {
             return self.await_outage_end(limit);
         }
-        if let Some(until) = self.pool.predecessor() {
+        if let Some(until) = self.pool.earlier_connection() {
             let last_chance = self.last_start_if_closed().checked_sub(LAST_CHANCE);
             let limit = WaitLimit { until, if_closed: last_chance.unwrap_or(self.now) };
             if self.now < limit.if_closed || self.join.is_connected() {
-                let state = State::Predecessor { since: self.now, limit };
-                return self.enter(state, Task::AwaitPredecessor);
+                let state = State::EarlierConnection { since: self.now, limit };
+                return self.enter(state, Task::AwaitEarlierConnection);
             }
         }
         let join = &mut *self.join;
@@ -141,14 +141,18 @@ impl<P: Surroundings> Step<'_, P> {
         self.pick(Pick { since: self.now, last_start, may_claim: true })
     }
 
-    pub(super) fn predecessor_timed_out(&mut self, since: Instant, limit: WaitLimit) -> Action {
+    pub(super) fn earlier_connection_timed_out(
+        &mut self,
+        since: Instant,
+        limit: WaitLimit,
+    ) -> Action {
         match self.rest_of(limit) {
-            Some(limit) => self.stay(State::Predecessor { since, limit }),
-            None => self.predecessor_left(since),
+            Some(limit) => self.stay(State::EarlierConnection { since, limit }),
+            None => self.earlier_connection_left(since),
         }
     }
 
-    pub(super) fn predecessor_left(&mut self, since: Instant) -> Action {
+    pub(super) fn earlier_connection_left(&mut self, since: Instant) -> Action {
         self.join.postpone(self.now - since);
         self.next_attempt()
     }
@@ -200,7 +204,7 @@ impl<P: Surroundings> Step<'_, P> {
 
     pub(super) fn picked_in_grace(&mut self, pick: Pick, picked: Picked, until: Instant) -> Action {
         match picked {
-            Picked::Refused(PickRefusal::NoEndpoint | PickRefusal::Full) => {
+            Picked::NoBroker(PickRefusal::NoEndpoint | PickRefusal::Full) => {
                 self.await_capacity(pick, until)
             }
             _ => self.picked(pick, picked),
@@ -218,15 +222,15 @@ impl<P: Surroundings> Step<'_, P> {
 
     pub(super) fn picked(&mut self, pick: Pick, picked: Picked) -> Action {
         match picked {
-            Picked::Slot { endpoint, is_trial } => {
-                self.await_probe(pick, Broker { endpoint, is_trial })
+            Picked::Slot { endpoint, is_half_open } => {
+                self.await_probe(pick, Broker { endpoint, is_half_open })
             }
             Picked::Claimed => {
                 self.enter(State::Claiming(Pick { may_claim: false, ..pick }), Task::AwaitPick)
             }
             Picked::Queued => self.enter(State::Queued { pick, since: self.now }, Task::AwaitPick),
             Picked::Outdated => self.pick(pick),
-            Picked::Refused(refusal) => self.no_broker(refusal.into()),
+            Picked::NoBroker(refusal) => self.no_broker(refusal.into()),
         }
     }
 

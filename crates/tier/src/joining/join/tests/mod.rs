@@ -32,7 +32,7 @@ const CLOSED: Input =
     Input::Failed { failure: ConnectFailure::ClosedBeforeConnack, is_orderly_close: true };
 const DIALED: Input = dialed(None);
 const PORT_CLOSED: Input = dialed(Some(ConnectFailure::TcpRefused));
-const NO_ENDPOINT: Input = Input::Picked(Picked::Refused(PickRefusal::NoEndpoint));
+const NO_ENDPOINT: Input = Input::Picked(Picked::NoBroker(PickRefusal::NoEndpoint));
 
 const fn failed(failure: ConnectFailure) -> Input {
     Input::Failed { failure, is_orderly_close: false }
@@ -56,7 +56,7 @@ struct FakePool {
     outage: OutageWait,
     expects_returns: bool,
     /// It is found once.
-    predecessor: Option<Instant>,
+    earlier_connection: Option<Instant>,
     has_stopped_broker: bool,
     probe: ProbeState,
     has_alternative: bool,
@@ -82,8 +82,8 @@ impl Surroundings for FakePool {
     fn expects_returns(&self) -> bool {
         self.expects_returns
     }
-    fn predecessor(&mut self) -> Option<Instant> {
-        self.predecessor.take()
+    fn earlier_connection(&mut self) -> Option<Instant> {
+        self.earlier_connection.take()
     }
     fn is_turn_of_stopped(&mut self, _: &mut Option<TurnTicket>, _: Instant) -> bool {
         self.has_stopped_broker
@@ -160,7 +160,7 @@ impl Play {
         let mut pool = FakePool {
             outage: OutageWait::default(),
             expects_returns: false,
-            predecessor: None,
+            earlier_connection: None,
             has_stopped_broker: false,
             probe: ProbeState::Usable,
             has_alternative: true,
@@ -266,8 +266,8 @@ impl Play {
 
     fn slot(&self) -> Input {
         let free = (1..=3).map(endpoint).find(|one| !self.join.excluded().contains(one));
-        let slot = |endpoint| Picked::Slot { endpoint, is_trial: false };
-        Input::Picked(free.map_or(Picked::Refused(PickRefusal::Excluded), slot))
+        let slot = |endpoint| Picked::Slot { endpoint, is_half_open: false };
+        Input::Picked(free.map_or(Picked::NoBroker(PickRefusal::Excluded), slot))
     }
 
     /// What comes next if all is well.

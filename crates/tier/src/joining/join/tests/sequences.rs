@@ -93,7 +93,7 @@ impl Sequence {
         play.input(input);
         if let Some(
             Task::AwaitAdmission
-            | Task::AwaitPredecessor
+            | Task::AwaitEarlierConnection
             | Task::AwaitCapacity(_)
             | Task::AwaitPick
             | Task::AwaitProbe(_),
@@ -196,7 +196,7 @@ fn with_the_defaults() {
 fn with_every_wait_on_the_way() {
     explore(DEFAULTS, |pool, now| {
         pool.outage.until = Some(now + ms(12_000));
-        pool.predecessor = Some(now + ms(10_000));
+        pool.earlier_connection = Some(now + ms(10_000));
         pool.probe = ProbeState::DueBy(now + ms(5000));
         (pool.expects_returns, pool.has_stopped_broker) = (true, true);
     });

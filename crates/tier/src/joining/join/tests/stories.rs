@@ -15,7 +15,7 @@ fn wait_for_end(play: &mut Play) -> (Outcome, u128) {
 fn a_usual_client_is_admitted_gets_a_broker_and_logs_in() {
     let mut play = Play::with(DEFAULTS);
     let inputs: Vec<Input> = play.until_end().inputs.iter().map(|(_, input)| *input).collect();
-    let slot = Input::Picked(Picked::Slot { endpoint: endpoint(1), is_trial: false });
+    let slot = Input::Picked(Picked::Slot { endpoint: endpoint(1), is_half_open: false });
     assert_eq!(inputs, [Input::Done, Input::Done, slot, DIALED, ACCEPTED]);
     assert_eq!(play.outcome(), Some(Outcome::Answered));
 }
