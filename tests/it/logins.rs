@@ -124,6 +124,7 @@ async fn an_authentication_is_no_way_around_the_limits() {
     retained[0] |= 1;
     client.write_all(&[AUTH, &retained].concat()).await.unwrap();
     assert_eq!(rest(&mut socket).await, AUTH);
+    assert_eq!(rest(&mut client).await, connack(Version::V5, 0x9a));
     drop(client);
     rig.wait_closed("own", "packet_refused", 1.0).await;
 }

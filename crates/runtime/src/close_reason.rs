@@ -170,7 +170,7 @@ pub enum CloseReason {
     /// The broker refused the client, which got the broker's CONNACK. Or working brokers closed the
     /// connection after its CONNECT, or denied its request for a WebSocket.
     #[strum(message = "the broker refused, often for a wrong password")]
-    #[strum(props(remedy = "Check credentials and bans at the broker."))]
+    #[strum(props(remedy = "Check credentials, bans and any WebSocket path at the broker."))]
     ConnectRefused,
     /// The address is in `deny_file`, or not in `only_file`.
     #[strum(message = "the address is in deny_file, or not in only_file")]

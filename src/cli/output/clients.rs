@@ -446,7 +446,7 @@ mod tests {
              broker  10.0.1.2:1883 of pool emqx, answered after 2 ms\n  \
              why     least_connections: 12 connections there, 12.3 on average\n  \
              ended   3 s ago: connect_refused, CONNACK 0x87 not authorized\n  \
-             remedy  Check credentials and bans at the broker.\n  \
+             remedy  Check credentials, bans and any WebSocket path at the broker.\n  \
              bytes   1.2 KB from it, 4 B to it, 16 B a second on average\n\
              lb-3 has not answered\n"
         );

@@ -65,7 +65,10 @@ impl Authentication<'_> {
                 with_scratch(|it| self.broker.poll_send_copy(&new[..allowed], &mut it.sealed));
             *self.relayed += allowed;
             return match breach {
-                Some(breach) => self.broken(CloseReason::PacketRefused, breach.label()),
+                Some(breach) => {
+                    *self.received = breach.connack().to_vec();
+                    self.broken(CloseReason::PacketRefused, breach.label())
+                }
                 None => Poll::Ready(Continue(())),
             };
         }

@@ -46,6 +46,17 @@ impl Breach {
             Self::QosTooHigh => 0x9b,
         }
     }
+
+    /// The CONNACK for a client of MQTT 5.0 that breaks the rule during an enhanced authentication,
+    /// when no DISCONNECT may be sent yet ([MQTT-3.14.0-1]).
+    pub const fn connack(self) -> [u8; 5] {
+        let code = match self {
+            // A CONNACK has no code for it (§3.2.2.2), so it is a protocol error.
+            Self::TopicAliasTooHigh => 0x82,
+            _ => self.reason_code(),
+        };
+        [0x20, 3, 0, code, 0]
+    }
 }
 
 /// The rules that a connection broke in a dry run, each reported once. Both fields have one bit for
