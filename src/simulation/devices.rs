@@ -43,6 +43,7 @@ pub(super) struct DeviceWill {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent habits")]
 pub(super) struct Device {
     /// Unique within its tenant.
     pub(super) id: u32,
@@ -62,6 +63,8 @@ pub(super) struct Device {
     pub(super) patience: Option<Ms>,
     /// How it ends an attempt that it gives up. Paho's `disconnect()` sends a DISCONNECT first.
     pub(super) gives_up: LinkEnd,
+    /// The device sends no FIN when it gives up: it restarts, or leaves the socket open.
+    pub(super) abandons_socket: bool,
     pub(super) publishing: Publishing,
     /// After an attempt that has failed, the device waits this long instead of the setup's time.
     pub(super) back_off: Option<Ms>,
@@ -88,6 +91,7 @@ impl Device {
             absence: Some((1000, 5000)),
             patience: None,
             gives_up: LinkEnd::Cut,
+            abandons_socket: false,
             publishing: Publishing::AfterConnack,
             back_off: None,
             instance: None,

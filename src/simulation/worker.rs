@@ -7,12 +7,13 @@ use super::incidents::BAD_PASSWORD;
 use super::logins::{Answer, Login, NOT_AUTHORIZED, Refusal};
 use super::outages::timeline::{Port, PortState};
 use super::threads::{Ms, SimulatedThread, charge, ms, now_ms, sleep_ms, time_in_queue};
-use super::world::{ClientSide, World};
+use super::world::{ClientSide, Listener, World};
 use crate::process::upgrade::migration::CountOverlap;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tidegate_brokers::pool::{LateAnswer, Pool, Slot};
 use tidegate_relay::goodbye::Partings;
@@ -28,6 +29,7 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::joining::client::{ClientEnd, SentAhead};
 use tidegate_tier::joining::join::Verdict;
+use tidegate_tier::wills::WillKey;
 use tidegate_wire::mqtt::{Decoded, decode_connect};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -113,6 +115,7 @@ impl Worker {
             connect_timeout: self.pool().settings().connect_timeout,
             first_attempt_from: Mutex::new(self.pool().has_open_endpoint().then_some(search_from)),
             paced_from: Mutex::default(),
+            key: connection.order_key(),
             link: Link { began_at, ..Link::new(client.device, 0, self.process, connection.key()) },
         };
         let client_end = async {
@@ -128,13 +131,22 @@ impl Worker {
         };
         let new_pool = self.new_pool.lock().clone();
         let pools = new_pool.as_deref().map_or(&self.pools[..], std::slice::from_ref);
-        let found = connection.search(&connect, pools, &dialer, client_end.shared()).await;
+        let is_mqtt = self.world.setup.listener == Listener::Mqtt;
+        let found = {
+            let client_end = client_end.shared();
+            let mut found =
+                connection.search(&connect, pools, &dialer, is_mqtt, client_end.clone()).await;
+            if !is_mqtt && let Some((_, link)) = &mut found {
+                link.forward_until_answer(client_end, device.gives_up).await;
+            }
+            found
+        };
         let Some((slot, SimulatedLink { side: Some(broker), .. })) = found else {
             return connection.conclude(None, false);
         };
 
         connection.conclude(Some(slot.endpoint()), device.feed != Some(Feed::BrokerMadeShare));
-        broker.change(|link| link.joined_at = Some(now_ms()));
+        broker.change(|link| link.joined_at = link.joined_at.or_else(|| Some(now_ms())));
         if client.connected(broker.number) && device.publishing != Publishing::AheadAndCloses {
             self.keep(Relayed { broker, slot, connection, client });
         } else {
@@ -207,6 +219,7 @@ struct SimulatedDialer<'a> {
     first_attempt_from: Mutex<Option<(Ms, Ms)>>,
     /// Since when it waits for its turn at a broker.
     paced_from: Mutex<Option<Ms>>,
+    key: Option<WillKey>,
     /// The record of each attempt, without its broker.
     link: Link,
 }
@@ -217,8 +230,35 @@ struct SimulatedLink {
     login: Option<Login>,
     /// From the CONNACK on.
     side: Option<BrokerSide>,
+    /// The broker has answered a `tcp` client.
+    is_answered: bool,
     /// The pool has taken `login`, and drops it at the answer.
     is_watched: Option<Arc<()>>,
+}
+
+impl SimulatedLink {
+    /// Waits for the broker's answer to a `tcp` client. Returns whether it is accepted. Cancel-safe.
+    async fn await_answer(&mut self) -> bool {
+        if !self.is_answered
+            && let Some(login) = &mut self.login
+            && let Answer::Accepted(side) = login.answer().await
+        {
+            self.side = Some(side);
+        }
+        self.is_answered = true;
+        self.side.is_some()
+    }
+
+    /// A `tcp` client is joined before its answer, so its close is passed on.
+    async fn forward_until_answer(&mut self, client_end: impl Future, gives_up: LinkEnd) {
+        tokio::select! {
+            biased;
+            _ = self.await_answer() => return,
+            _ = client_end => {}
+        }
+        self.login.iter().for_each(|login| login.end(gives_up));
+        self.await_answer().await;
+    }
 }
 
 impl SimulatedDialer<'_> {
@@ -268,7 +308,14 @@ impl Dialer for SimulatedDialer<'_> {
             *self.first_attempt_from.lock() = None;
             return Err(failure);
         }
-        Ok(SimulatedLink { broker, paced, login: None, side: None, is_watched: None })
+        Ok(SimulatedLink {
+            broker,
+            paced,
+            login: None,
+            side: None,
+            is_answered: false,
+            is_watched: None,
+        })
     }
 
     async fn upgrade(&self, _: &mut SimulatedLink, _: EndpointId) -> Result<(), ConnectFailure> {
@@ -279,6 +326,21 @@ impl Dialer for SimulatedDialer<'_> {
         let since = |(began_at, queued)| (now_ms() - began_at, time_in_queue() - queued);
         let (waited, queued) = self.first_attempt_from.lock().take().map_or((0, 0), since);
         let record = Link { broker: link.broker, waited, queued, paced: link.paced, ..self.link };
+        let answer = |verdict| {
+            let reply = Vec::new();
+            FirstAnswer::Final(BrokerAnswer {
+                verdict,
+                reply,
+                keep_alive_s: None,
+                attached_bytes: 0,
+            })
+        };
+        if self.world.setup.listener == Listener::Tcp {
+            // What the client has sent ahead goes with its CONNECT.
+            link.login =
+                Some(self.world.send_connect(Link { joined_at: Some(now_ms()), ..record }));
+            return Ok(answer(Verdict::Accepted));
+        }
         let login = link.login.get_or_insert_with(|| self.world.send_connect(record));
         let verdict = match login.answer().await {
             Answer::Accepted(side) => {
@@ -301,9 +363,7 @@ impl Dialer for SimulatedDialer<'_> {
                 return Err(ConnectFailure::ClosedUnread.into());
             }
         };
-        let answer =
-            BrokerAnswer { verdict, reply: Vec::new(), keep_alive_s: None, attached_bytes: 0 };
-        Ok(FirstAnswer::Final(answer))
+        Ok(answer(verdict))
     }
 
     async fn authenticate(&self, _: &mut SimulatedLink, _: bool) -> AuthenticationEnd {
@@ -312,6 +372,20 @@ impl Dialer for SimulatedDialer<'_> {
 
     /// A simulated broker has a sensor's message with its login anyway.
     fn attach_packets(&self, _: &mut SimulatedLink) {}
+
+    fn has_published(&self) -> bool {
+        self.world.brokers.lock().devices[self.link.device].publishing != Publishing::AfterConnack
+    }
+
+    fn tcp_key(&self) -> Poll<Option<WillKey>> {
+        Poll::Ready(self.key)
+    }
+
+    async fn read_tcp_key(&self) {}
+
+    async fn read_connack(&self, link: &mut SimulatedLink, _: &mut Vec<u8>) -> bool {
+        link.await_answer().await
+    }
 
     fn send_requests(&self, _: &mut SimulatedLink) {
         unreachable!("no simulated device subscribes ahead")

@@ -35,6 +35,7 @@ pub(super) struct Setup {
     /// Lines of TOML with dotted keys, for the pool of all instances.
     pub(super) pool_settings: String,
     pub(super) has_zones: bool,
+    pub(super) listener: Listener,
     /// The number of workers of each instance.
     pub(super) workers: u32,
     /// How many times as long as on an idle machine the instances' work takes.
@@ -47,6 +48,13 @@ pub(super) struct Setup {
     /// A device that got no broker tries again after this time.
     pub(super) back_off: Range<Ms>,
     pub(super) balancer: Balancer,
+}
+
+/// The `protocol` of the instances' listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Listener {
+    Mqtt,
+    Tcp,
 }
 
 /// What the instances are.
@@ -72,6 +80,7 @@ impl Setup {
             settings: String::new(),
             pool_settings: String::new(),
             has_zones: false,
+            listener: Listener::Mqtt,
             workers: 4,
             slowness: 1.0,
             delay: 1..=2,
@@ -211,6 +220,9 @@ impl ClientSide {
         sleep_ms(patience).await;
         self.stage = ClientStage::GivenUp;
         self.try_again();
+        if self.world.brokers.lock().devices[self.device].abandons_socket {
+            std::future::pending::<()>().await;
+        }
     }
 
     fn try_again(&self) {

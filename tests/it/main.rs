@@ -43,6 +43,7 @@ mod logins;
 mod manual_broker;
 mod name_server;
 mod old_process;
+mod order;
 mod outbound;
 mod passed_on;
 mod planned_close;

@@ -102,6 +102,13 @@ pub enum CloseReason {
         )
     )]
     ClientGone,
+    /// The connection still waited for a broker when one accepted a later connection of the same
+    /// client. It was closed, because it would have disconnected that one.
+    #[strum(message = "a later connection of the client got a broker first")]
+    #[strum(props(
+        remedy = "Usual after an outage. `error` in the log says if the connection had messages."
+    ))]
+    Superseded,
     /// A balancer in `accept_proxy.from` sent no valid PROXY header.
     #[strum(message = "no valid PROXY header from the balancer in front")]
     #[strum(props(remedy = "Enable the header there, or remove its address from the list."))]
@@ -253,9 +260,11 @@ impl CloseReason {
             Self::Drained | Self::Kicked | Self::Emptied | Self::Levelled | Self::TlsKeyLimit => {
                 Outcome::Planned
             }
-            Self::Internal | Self::ClientGone | Self::HealthCheck | Self::PrefaceTimeout => {
-                Outcome::NotServed
-            }
+            Self::Internal
+            | Self::ClientGone
+            | Self::Superseded
+            | Self::HealthCheck
+            | Self::PrefaceTimeout => Outcome::NotServed,
             Self::ProxyHeader
             | Self::UpgradeRefused
             | Self::PrefaceTooLarge
@@ -383,6 +392,7 @@ mod tests {
         for reason in [
             CloseReason::Internal,
             CloseReason::ClientGone,
+            CloseReason::Superseded,
             CloseReason::HealthCheck,
             CloseReason::PrefaceTimeout,
         ] {

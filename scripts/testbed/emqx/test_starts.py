@@ -14,13 +14,16 @@ import pytest
 from ..acceptance.bed import eventually
 from ..emqx_node import API_PORT
 from ..stream import Target, Transport
+from .balancers import PLAIN_PORT
 from .devices import Habits
 from .nodes import START_TIMEOUT_S, control
+from .sensors import DEVICES, HastyFleet
 from .sides import assert_no_more, report
 
 WRONG_PASSWORDS = 8
 RIGHT_PASSWORDS = 24
 POWER_CUTS, STOPS, WAITS = 10, 20, 5
+RESTARTS = 10
 # One node then refuses connections already, while the next is in the middle of its stop.
 STOPS_APART_S = 0.6
 SUBSCRIBED_AFTER_S = 2
@@ -179,6 +182,30 @@ async def test_clients_that_wait_for_a_starting_node(sides, cluster, rounds):
                 await eventually(lambda: all(device.accepted_at > cut_at for device in devices), within_s=START_TIMEOUT_S)
     assert rounds.ours["wrong stay"] == 0 < rounds.ours["right answered after a wait"]
     rounds.assert_no_more("right denied")
+
+
+@pytest.mark.timeout(RESTARTS * START_TIMEOUT_S)
+async def test_restarts_under_sensors_and_devices_that_give_up(sides, cluster, rounds):
+    """Retained messages do not outlive a restart, so each round has new sensors, which begin when the nodes have stopped."""
+    for _ in range(RESTARTS):
+        await rounds.until_all_are_denied()
+        await control("stop", cluster.nodes)
+        fleets = [HastyFleet(each.hosts, PLAIN_PORT) for each in (sides.tier, sides.haproxies)]
+        try:
+            async with rounds.start():
+                await control("start", cluster.nodes)
+            for fleet in fleets:
+                fleet.stop_sensors()
+            await eventually(lambda fleets=fleets: all(fleet.connected == DEVICES for fleet in fleets), within_s=START_TIMEOUT_S)
+            delivered = await asyncio.gather(*(fleet.count_delivered(cluster.nodes[0].host) for fleet in fleets))
+            for fleet, count, sums in zip(fleets, delivered, (rounds.ours, rounds.theirs), strict=True):
+                sums.update({"values": fleet.values, "lost values": fleet.values - count, "thrown out": fleet.thrown_out})
+        finally:
+            for fleet in fleets:
+                fleet.stop()
+    report(dict(rounds.ours), dict(rounds.theirs))
+    assert rounds.ours["wrong stay"] == 0 and rounds.ours["lost values"] < rounds.ours["values"]
+    rounds.assert_no_more("lost values", "thrown out")
 
 
 def assert_few_stay(rounds):

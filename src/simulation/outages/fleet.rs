@@ -8,6 +8,9 @@ use fastrand::Rng;
 use futures_util::future::join_all;
 use std::sync::Arc;
 
+/// When a [`ClientKind::LingeringSensor`] closes.
+pub(super) const LINGERING: Ms = 400;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClientKind {
     /// Tries once, with a wrong password.
@@ -23,19 +26,26 @@ pub(super) enum ClientKind {
     /// Has a will, publishes behind its CONNECT, gives up after some seconds, and tries again under
     /// the same id: half of these devices at the same instance, and half at any.
     Impatient,
+    /// Like `Impatient`, but sends no FIN when it gives up. Half of these devices publish nothing.
+    Abandoning,
 }
 
 impl ClientKind {
-    pub(super) const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::Stranger,
         Self::Login,
         Self::Sensor,
         Self::RoamingSensor,
         Self::LingeringSensor,
         Self::Impatient,
+        Self::Abandoning,
     ];
 
-    const fn is_sensor(self) -> bool {
+    pub(super) const fn keeps_trying(self) -> bool {
+        matches!(self, Self::Impatient | Self::Abandoning)
+    }
+
+    pub(super) const fn is_sensor(self) -> bool {
         matches!(self, Self::Sensor | Self::RoamingSensor | Self::LingeringSensor)
     }
 }
@@ -59,7 +69,7 @@ fn device(kind: ClientKind, id: u32, instance: usize, rng: &mut Rng) -> Device {
         ClientKind::Login => Device { absence: None, ..Device::plain(id) },
         ClientKind::Sensor | ClientKind::RoamingSensor => sensor(id),
         ClientKind::LingeringSensor => {
-            Device { publishing: Publishing::Ahead, patience: Some(400), ..sensor(id) }
+            Device { publishing: Publishing::Ahead, patience: Some(LINGERING), ..sensor(id) }
         }
         ClientKind::Impatient => Device {
             publishing: Publishing::Ahead,
@@ -68,6 +78,11 @@ fn device(kind: ClientKind, id: u32, instance: usize, rng: &mut Rng) -> Device {
             absence: Some((1000, 1000)),
             instance: rng.bool().then_some(instance),
             ..Device::with_will(id)
+        },
+        ClientKind::Abandoning => Device {
+            publishing: if rng.bool() { Publishing::Ahead } else { Publishing::AfterConnack },
+            abandons_socket: true,
+            ..device(ClientKind::Impatient, id, instance, rng)
         },
     }
 }

@@ -65,7 +65,9 @@ impl Judge<'_> {
                     self.judge_losses(Harm::LostMessage, times, joined, &mut outcome);
                     self.judge_last_value(times, joined, &mut outcome);
                 }
-                ClientKind::Impatient => self.judge_takeovers(joined, &mut outcome),
+                ClientKind::Impatient | ClientKind::Abandoning => {
+                    self.judge_takeovers(joined, &mut outcome);
+                }
             }
         }
         outcome

@@ -7,13 +7,15 @@
 //!
 //! Reading order: `timeline` (the faults), `fleet` (the clients), `haproxy` (the reference),
 //! `probe` (what the tier's health checks find), `scenario`, `tally` (invariants and measures),
-//! `judge` (for directed tests), `causes` (where the tier is known to be worse), and `predictions`
+//! `judge` (for directed tests), `order` (those of one client's connections), `causes`
+//! (where the tier is known to be worse), and `predictions`
 //! (how the reference is checked).
 
 mod causes;
 mod fleet;
 pub(super) mod haproxy;
 mod judge;
+mod order;
 mod predictions;
 pub(super) mod probe;
 mod scenario;
@@ -23,11 +25,11 @@ pub(super) mod timeline;
 use super::devices::Device;
 use super::seeds::{Seeds, Selection};
 use super::threads::{Ms, now_ms, sleep_ms};
-use super::totals::{Pair, Totals};
+use super::totals::{Measured, Pair, Totals};
 use super::world::{Balancer, Setup};
 use haproxy::Check;
 use scenario::Scenario;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use strum::IntoEnumIterator as _;
 use tally::{Measure, Tally};
 use timeline::PortState::{Open, Refused, Silent, Slow};
@@ -35,30 +37,52 @@ use timeline::{Fault, PortState, Timeline};
 
 const SEEDS: u64 = 100;
 
-/// The measured seeds in which the tier has more of some harm than HAProxy.
-const FAILED_SEEDS: u32 = 428;
-
-/// The measured seeds with [`Measure::LateConnects`]. With none, that would be an invariant.
-const SEEDS_WITH_LATE_CONNECTS: u32 = 8;
+/// The measured seeds in which an instance sends a sensor's old value after its last one. The last
+/// one has then waited for its whole time, behind connections whose TCP connects hang. With none,
+/// that would be an invariant.
+const SEEDS_OUT_OF_ORDER: u32 = 2;
 
 #[test]
 fn no_outage_breaks_an_invariant_or_adds_to_the_harm_beside_haproxy() {
     let seeds = Seeds::of("no_outage", SEEDS);
-    let all = seeds.play(|seed| {
-        [Balancer::Tier, Balancer::Plain].map(|balancer| Scenario::generate(seed).tally(balancer))
-    });
+    let all = seeds.play(|seed| tallies(&Scenario::generate(seed)));
+    assert_no_worse(&seeds, &all, Measure::measured, 428);
+    let swapped = all.iter().filter(|(_, [tier, _])| !tier.sent_out_of_order.is_empty());
+    let swapped = swapped.map(|(seed, _)| *seed).collect();
+    seeds.assert_share_has_not_grown("send an old value last", &swapped, SEEDS_OUT_OF_ORDER);
+}
+
+#[test]
+fn the_harm_of_a_member_that_is_cut_off_in_an_outage_does_not_grow() {
+    let seeds = Seeds::of("cut_off_in_an_outage", SEEDS / 4);
+    let all = seeds.play(|seed| tallies(&Scenario::generate(seed).with_member_cut_off()));
+    assert_no_worse(&seeds, &all, Measure::measured_with_member_cut_off, 428);
+}
+
+fn tallies(scenario: &Scenario) -> [Tally; 2] {
+    [Balancer::Tier, Balancer::Plain].map(|balancer| scenario.clone().tally(balancer))
+}
+
+/// `failed_seeds`: the measured seeds in which the tier has more of some harm than HAProxy.
+fn assert_no_worse(
+    seeds: &Seeds,
+    all: &BTreeMap<u64, [Tally; 2]>,
+    measured: fn(Measure) -> Option<Measured>,
+    failed_seeds: u32,
+) {
     let mut broken = BTreeSet::new();
-    for (&seed, [tier, haproxy]) in &all {
+    for (&seed, [tier, haproxy]) in all {
         assert_eq!(tier.get(Measure::Messages).to_bits(), haproxy.get(Measure::Messages).to_bits());
         if !tier.broken.is_empty() {
             broken.insert(seed);
         }
         if !tier.broken.is_empty() || seeds.selection == Selection::Replay {
-            println!("{:?}\nbroken, with the device: {:?}", Scenario::generate(seed), tier.broken);
+            println!("{:?}\n{}", Scenario::generate(seed), tier.broken.join("\n"));
+            println!("thrown out:\n{}", tier.thrown_out.join("\n"));
+            println!("sent out of order:\n{}", tier.sent_out_of_order.join("\n"));
         }
     }
-    seeds.assert_none_fails(&broken);
-    let mut totals = Totals::new(&seeds, "HAProxy");
+    let mut totals = Totals::new(seeds, "HAProxy");
     for measure in Measure::iter() {
         let pair = |[tier, haproxy]: &[Tally; 2]| Pair {
             ours: tier.get(measure),
@@ -66,12 +90,10 @@ fn no_outage_breaks_an_invariant_or_adds_to_the_harm_beside_haproxy() {
             is_worse: tier.get(measure) > haproxy.get(measure),
         };
         let pairs = all.iter().map(|(seed, tallies)| (*seed, pair(tallies))).collect();
-        totals.add(&format!("{measure:?}"), measure.measured(), &pairs);
+        totals.add(&format!("{measure:?}"), measured(measure), &pairs);
     }
-    totals.assert_none_has_grown(FAILED_SEEDS);
-    let late = all.iter().filter(|(_, [tier, _])| tier.get(Measure::LateConnects) > 0.0);
-    let late = late.map(|(seed, _)| *seed).collect();
-    seeds.assert_share_has_not_grown("have a late CONNECT", &late, SEEDS_WITH_LATE_CONNECTS);
+    totals.assert_none_has_grown(failed_seeds);
+    seeds.assert_none_fails(&broken);
 }
 
 /// Plays [`Scenario::in_a_row`]. Not even a starting broker excuses a missed client here.
@@ -209,7 +231,7 @@ fn slow_logins_cost_no_message_of_sensors_that_share_a_client_id() {
             sleep_ms(70).await;
             world.call_back(0, 0);
         }
-        sleep_ms(15_000).await;
+        sleep_ms(scenario::SEARCH_MAX).await;
         let links = &world.brokers.lock().links;
         assert_eq!(links.iter().filter(|link| link.joined_at.is_some()).count(), 300);
         assert!(links.is_sorted_by_key(|link| link.began_at));
@@ -274,6 +296,17 @@ fn apis_that_close_and_then_are_slow_cost_no_login() {
 #[test]
 fn sensors_lose_no_message_in_a_network_fault_of_3_seconds() {
     assert_no_harm((2, 3), Check::TCP, &[(3000, Silent, Silent)]);
+}
+
+/// The tier's check also tests the MQTT port, and HAProxy never has the broker down.
+#[test]
+fn sensors_lose_no_message_while_only_the_mqtt_port_fails() {
+    for seed in 0..10 {
+        let scenario = Scenario::in_a_row(seed, (1, 1), Check::HTTP, &[(20_000, Open, Silent)]);
+        let kinds = &[fleet::ClientKind::Sensor];
+        let outcome = Scenario { kinds, ..scenario }.judge(Balancer::Tier);
+        assert!(!outcome.harms.contains_key(&judge::Harm::LostMessage), "{outcome:?}");
+    }
 }
 
 #[test]

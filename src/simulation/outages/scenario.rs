@@ -6,7 +6,7 @@ use super::judge::{Judge, Outcome};
 use super::tally::Tally;
 use super::timeline::{CALM, Fault, PortState, Timeline};
 use crate::simulation::threads::{Ms, now_ms, sleep_ms};
-use crate::simulation::world::{Balancer, Setup, World};
+use crate::simulation::world::{Balancer, Listener, Setup, World};
 use fastrand::Rng;
 
 /// For how long clients go on arriving after the last fault.
@@ -26,6 +26,9 @@ pub(super) struct Scenario {
     pub(super) pace: Ms,
     /// Each client is of one of these kinds.
     pub(super) kinds: &'static [ClientKind],
+    pub(super) listener: Listener,
+    /// The first instance reaches no other, from the first fault until the last client has come.
+    pub(super) has_member_cut_off: bool,
 }
 
 impl Scenario {
@@ -48,7 +51,13 @@ impl Scenario {
             pace: [50, 250, 1000][rng.usize(..3)],
             // The TCP check is not for brokers that accept every password while they start.
             kinds: if check.is_http { &ClientKind::ALL } else { &ClientKind::ALL[1..] },
+            listener: if rng.u8(..4) == 0 { Listener::Tcp } else { Listener::Mqtt },
+            has_member_cut_off: false,
         }
+    }
+
+    pub(super) fn with_member_cut_off(self) -> Self {
+        Self { instances: self.instances.max(2), has_member_cut_off: true, ..self }
     }
 
     /// Faults of all brokers that follow each other, each with its length, its API and its MQTT
@@ -66,7 +75,17 @@ impl Scenario {
         });
         let timeline = Timeline(faults.collect());
         let kinds = &[ClientKind::Login, ClientKind::Sensor, ClientKind::Impatient];
-        Self { seed, instances, brokers, check, timeline, pace: 100, kinds }
+        Self {
+            seed,
+            instances,
+            brokers,
+            check,
+            timeline,
+            pace: 100,
+            kinds,
+            listener: Listener::Mqtt,
+            has_member_cut_off: false,
+        }
     }
 
     /// When the check that was under way at the end of the last fault, and `rise` more, are over.
@@ -113,6 +132,7 @@ impl Scenario {
             // Only the devices that have a time of their own come back before the end.
             back_off: Ms::MAX / 2..Ms::MAX / 2 + 1,
             balancer,
+            listener: self.listener,
             ..Setup::new(self.seed, self.instances, self.brokers)
         };
         setup.run(async move |world| {
@@ -126,7 +146,14 @@ impl Scenario {
             }
             sleep_ms(CALM - now_ms()).await;
             let until = self.timeline.end() + AFTERMATH;
-            let clients = fleet::send(&world, self.kinds, self.pace, until).await;
+            let cut_off = async {
+                if self.has_member_cut_off {
+                    sleep_ms(self.timeline.0[0].during.start - now_ms()).await;
+                    world.partition(0..1, until - now_ms()).await;
+                }
+            };
+            let fleet = fleet::send(&world, self.kinds, self.pace, until);
+            let (clients, ()) = tokio::join!(biased; fleet, cut_off);
             sleep_ms(SEARCH_MAX).await;
             look(&self, &clients, &world)
         })

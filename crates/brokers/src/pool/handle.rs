@@ -5,6 +5,7 @@ use super::claims::ClaimQueue;
 use super::comparison::Comparison;
 use super::intake::{Intake, Overloaded};
 use super::late_answers::LateAnswers;
+use super::outage::OutageQueue;
 use super::report::{self, EndpointReport};
 use super::source_limiter::SourceLimiter;
 use super::sources::{Lease, PortsUsedUp, SourceAddresses};
@@ -61,6 +62,7 @@ pub struct Pool {
     pub(super) may_lose_clients: watch::Sender<bool>,
     /// Until when clients wait for a broker, while the pool has none.
     pub(super) outage: watch::Sender<OutageWait>,
+    pub(super) outage_queue: OutageQueue,
     pub(super) changed: Notify,
     /// Clients that wait for capacity at the endpoint chosen for them.
     pub(super) turns: Turns,
@@ -83,7 +85,7 @@ pub struct Pool {
     pub(super) intake: Intake,
     handshakes: Intake,
     source_limiter: Arc<SourceLimiter>,
-    /// Keeps the connections of one client id in order.
+    /// Keeps the connections of one client in order.
     pub line: Arc<ClientLine>,
     /// What clients have asked the probes.
     pub api_checks: Arc<ApiChecks>,
@@ -166,6 +168,7 @@ impl Pool {
             snapshot,
             may_lose_clients: watch::Sender::new(false),
             outage: watch::Sender::default(),
+            outage_queue: OutageQueue::default(),
             line: Arc::default(),
             api_checks: Arc::default(),
             stops: Mutex::default(),
@@ -204,6 +207,11 @@ impl Pool {
             let fall_back = serving.fallback.run(&serving);
             let watch = Box::pin(serving.run_late_answers());
             tokio::join!(serve, serve_handshakes, report_usage, compare, wake, fall_back, watch);
+        });
+        let releasing = Arc::clone(&pool);
+        tasks.spawn(async move {
+            let (outage, snapshot) = (releasing.outage.subscribe(), releasing.snapshot());
+            releasing.outage_queue.run(outage, snapshot, || releasing.settings().join_rate).await;
         });
         pool
     }

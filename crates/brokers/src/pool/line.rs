@@ -1,11 +1,9 @@
-//! Lets connections wait for earlier ones of their client id. The rule is in
+//! Lets connections wait for earlier ones of their client. The rule is in
 //! `tidegate_tier::joining::order`.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Instant;
-use tidegate_runtime::clock::now;
 use tidegate_tier::joining::order::{ArrivalOrder, Rank};
 use tokio_util::sync::CancellationToken;
 
@@ -15,9 +13,10 @@ pub struct ClientLine {
     order: Mutex<ArrivalOrder<CancellationToken>>,
     /// Spares the usual client the lock.
     is_any: AtomicBool,
+    has_silent_clients: AtomicBool,
 }
 
-/// Holds up the later connections of its client id until it is dropped.
+/// Holds up the later connections of its client until it is dropped.
 #[derive(Debug)]
 pub struct Place {
     line: Arc<ClientLine>,
@@ -30,6 +29,17 @@ impl ClientLine {
         self.is_any.load(Relaxed)
     }
 
+    /// Whether the last `tcp` client has sent its first bytes at once. In a protocol in which the
+    /// server speaks first, each client would otherwise be waited for in vain.
+    pub fn client_speaks_first(&self) -> bool {
+        !self.has_silent_clients.load(Relaxed)
+    }
+
+    /// See [`Self::client_speaks_first`].
+    pub fn set_client_speaks_first(&self, has_spoken: bool) {
+        self.has_silent_clients.store(!has_spoken, Relaxed);
+    }
+
     /// Lets a connection hold up the later ones.
     pub fn enter(self: &Arc<Self>, rank: Rank) -> Place {
         let mut order = self.order.lock();
@@ -37,16 +47,9 @@ impl ClientLine {
         Place { line: Arc::clone(self), rank: order.enter(rank, CancellationToken::new()) }
     }
 
-    /// The signal that the earlier connection has left, and the end of the wait for it.
-    /// See [`ArrivalOrder::earlier_connection`].
-    pub fn earlier_connection(
-        &self,
-        rank: Rank,
-        extended_to: Option<Instant>,
-    ) -> Option<(CancellationToken, Instant)> {
-        let order = self.order.lock();
-        let (has_left, until) = order.earlier_connection(rank, extended_to, now())?;
-        Some((has_left.clone(), until))
+    /// The signal that the earlier connection has left. See [`ArrivalOrder::earlier_connection`].
+    pub fn earlier_connection(&self, rank: Rank) -> Option<CancellationToken> {
+        self.order.lock().earlier_connection(rank).cloned()
     }
 }
 

@@ -7,8 +7,9 @@
 //! `tidegate_tier::health::pool_state`.
 //!
 //! Reading order: `settings`, `handle`, `picking`, `slot`, `judging`, `claims` and `turns` (one
-//! connection), `actor`, `intake` and `source_limiter` (limits), `line` and `fallback` (outages),
-//! `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`, `collector`.
+//! connection), `actor`, `intake` and `source_limiter` (limits), `outage`, `line` and `fallback`
+//! (outages), `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`,
+//! `collector`.
 
 mod actor;
 mod claims;
@@ -21,6 +22,7 @@ mod intake;
 mod judging;
 mod late_answers;
 mod line;
+mod outage;
 mod picking;
 mod report;
 mod settings;

@@ -108,11 +108,15 @@ impl Pool {
         *self.outage.borrow()
     }
 
-    /// Returns when the pool has a broker that clients can try, or expects none any longer.
-    /// Cancel-safe.
-    pub async fn outage_over(&self) {
-        // The pool has the sender, so the channel stays open.
-        let _open = self.outage.subscribe().wait_for(|wait| wait.until.is_none()).await.is_ok();
+    /// Returns when the pool has a broker, or expects none any longer, and it is this client's
+    /// turn. `instances`: how many have waiting clients, including this one.
+    pub async fn await_release(&self, instances: usize) {
+        self.outage_queue.enter(instances).await.ok();
+    }
+
+    /// Whether clients wait in [`Self::await_release`].
+    pub fn is_releasing(&self) -> bool {
+        !self.outage_queue.is_empty()
     }
 
     /// Whether a client with a password waits in place of a broker that has just stopped. The rule

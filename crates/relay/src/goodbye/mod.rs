@@ -10,7 +10,8 @@
 //! share only the table of [`Returns`] with it, and its lock is never held over a system call.
 //!
 //! Reading order: `returns`, `holds`, `parting`, `broker_socket` (a connection without its client),
-//! `transport` (its layers), `settings`.
+//! `transport` (its layers), `settings`. Connections that wait for a broker use the same table, and
+//! `waiting_room` counts them.
 
 mod broker_socket;
 mod holds;
@@ -20,11 +21,13 @@ mod settings;
 #[cfg(test)]
 mod testing;
 mod transport;
+pub(crate) mod waiting_room;
 
 pub use broker_socket::LostMessages;
 pub use holds::{HeldConnection, HoldTicket, Holds, WillCollector};
 pub(crate) use parting::PartingConnection;
 pub use parting::Partings;
+pub(crate) use returns::ListedConnection;
 pub use returns::{
     LinkSocket, Membership, PendingRelease, RELEASE_TIMEOUT, Returns, SuccessorLink, is_just_lost,
 };
@@ -39,6 +42,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 use tidegate_runtime::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
+use waiting_room::WaitingRoom;
 
 /// What [`Goodbyes`] needs from the rest of the instance.
 pub struct GoodbyeHost {
@@ -46,6 +50,8 @@ pub struct GoodbyeHost {
     pub has_waiting_client: Box<dyn Fn() -> bool + Send + Sync>,
     /// Acquires a permit of the limit of connections. `None`: the instance is full.
     pub try_acquire_permit: Box<PermitSource>,
+    /// How many more connections that limit allows.
+    pub free_places: Box<dyn Fn() -> usize + Send + Sync>,
     /// Visits the keys and the age of each connection that a broker has accepted. May block.
     pub scan_clients: Box<ClientScan>,
 }
@@ -56,7 +62,7 @@ impl fmt::Debug for GoodbyeHost {
     }
 }
 
-/// The three parts of one process, and the settings in force.
+/// The parts of one process, and the settings in force.
 #[derive(Debug)]
 pub struct Goodbyes {
     /// The closed clients that this process waits for.
@@ -65,6 +71,7 @@ pub struct Goodbyes {
     pub holds: Arc<Holds>,
     /// The brokers' connections that wait for their brokers to close.
     pub partings: Partings,
+    pub(crate) waiting_room: WaitingRoom,
     settings: ArcSwap<Settings>,
 }
 
@@ -94,6 +101,7 @@ impl Goodbyes {
             holds: Holds::spawn(Arc::clone(&returns), host.has_waiting_client),
             returns,
             partings: Partings::new(tasks.clone(), host.try_acquire_permit),
+            waiting_room: WaitingRoom::new(host.free_places),
             settings: ArcSwap::from_pointee(settings),
         })
     }

@@ -224,12 +224,7 @@ impl Details {
 
     /// What the client is recognised by when it comes back.
     pub(super) fn keys(&self, origin: &ConnectionOrigin) -> ClientKeys {
-        let names = TenantNames {
-            user: self.identity.get(NameField::User),
-            certificate: self.identity.get(NameField::Certificate),
-            server: self.identity.get(NameField::Server),
-            pool: origin.instead_of.as_ref().unwrap_or(&origin.pool),
-        };
+        let names = self.tenant_names(origin);
         ClientKeys {
             id: self.client_id.as_deref().and_then(WillKey::of_id),
             login: self.will.as_ref().and_then(|will| will.login),
@@ -237,6 +232,22 @@ impl Details {
             tenant: Some(Tenant::of(names)),
             broker: None,
         }
+    }
+
+    fn tenant_names<'a>(&'a self, origin: &'a ConnectionOrigin) -> TenantNames<'a> {
+        TenantNames {
+            user: self.identity.get(NameField::User),
+            certificate: self.identity.get(NameField::Certificate),
+            server: self.identity.get(NameField::Server),
+            pool: origin.instead_of.as_ref().unwrap_or(&origin.pool),
+        }
+    }
+
+    /// See [`Tenant::order_key`]. A client id that was cut may be that of another client, too.
+    pub(super) fn order_key(&self, origin: &ConnectionOrigin) -> Option<WillKey> {
+        let is_whole = !self.identity.doubts().has(NameDoubt::ClientIdCut);
+        let names = self.tenant_names(origin);
+        Tenant::of(names).order_key(self.client_id.as_deref().filter(|_| is_whole)?, names.pool)
     }
 
     /// Whose end it is, for the memory of ended connections. A client without an id is known by its

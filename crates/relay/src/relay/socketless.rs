@@ -27,7 +27,7 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::served::CredentialsKey;
 use tidegate_tier::joining::client::ClientEnd;
 use tidegate_tier::joining::join::Verdict;
-use tidegate_tier::wills::ComebackStage;
+use tidegate_tier::wills::{ComebackStage, WillKey};
 use tidegate_wire::mqtt::{Connect, Framer};
 
 /// How long the relay waits before it tells a client to leave.
@@ -120,18 +120,25 @@ impl SocketlessConnection {
         }
     }
 
+    /// The key under which the client's connections keep their order.
+    pub fn order_key(&self) -> Option<WillKey> {
+        self.connection.details().order_key(&self.listener.origin)
+    }
+
     /// Whether an upgrade may move the connection.
     pub fn may_move(&self) -> bool {
         self.connection.request_migration() && self.connection.should_migrate()
     }
 
     /// Searches for a broker, with the default settings of a listener. `pools` are the listener's
-    /// pool and its fallbacks, in order. `None`: no broker has accepted the client.
+    /// pool and its fallbacks, in order. `None`: no broker has accepted the client, or on a `tcp`
+    /// listener, has got its bytes.
     pub async fn search<D: Dialer>(
         &self,
         connect: &Connect<'_>,
         pools: &[SocketlessPool],
         dialer: &D,
+        is_mqtt: bool,
         client_end: impl Future<Output = ClientEnd> + Clone,
     ) -> Option<(Slot, D::Link)> {
         let arrival = ClientArrival::now(&pools[0].pool);
@@ -155,7 +162,7 @@ impl SocketlessConnection {
                 peer: self.connection.peer,
                 credentials: CredentialsKey::of(connect.username, connect.password),
                 route_key: route_key.as_deref(),
-                is_mqtt: true,
+                is_mqtt,
                 has_own_request: false,
                 started: tokio::time::Instant::now(),
             };

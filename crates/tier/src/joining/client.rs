@@ -14,11 +14,6 @@ const HALF_CLOSED_WITHIN: Duration = Duration::from_millis(250);
 /// How long a CONNACK is still relayed to a client that has closed, and has published nothing.
 const CONNACK_WAIT: Duration = Duration::from_secs(5);
 
-/// A client that has closed begins no attempt later than this after its CONNECT. Its device may
-/// have given up and connected again, and the old attempt would take over that session. HAProxy's
-/// four attempts end at this time, too.
-pub const LAST_ATTEMPT_AFTER: Duration = Duration::from_secs(8);
-
 /// How far the search for a broker has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SearchStage {
@@ -37,6 +32,15 @@ pub enum ClientEnd {
     Reset(SentAhead),
     /// The client has closed its sending side, perhaps after further packets.
     Closed(SentAhead),
+}
+
+impl ClientEnd {
+    /// Whether the client has only closed its sending side, this long `after` its CONNECT, and may
+    /// still want the answer.
+    pub fn is_half_close(self, after: Duration) -> bool {
+        let is_silent = |sent| !matches!(sent, SentAhead::Publish | SentAhead::Requests);
+        after <= HALF_CLOSED_WITHIN && matches!(self, Self::Closed(sent) if is_silent(sent))
+    }
 }
 
 /// What a client has sent behind its CONNECT, without waiting for the CONNACK.

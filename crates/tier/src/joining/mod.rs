@@ -4,7 +4,7 @@
 //! Reading order: `join` (the states and their deadlines), `report` (what the pool learns),
 //! `failover` (what follows a failed attempt), `attempts` (the limits of a search), `outage` (the
 //! wait for a broker), `stops` (when its API is checked), `client` (a client that closes before its
-//! CONNACK), `order` (of the connections of one client id), `budget`, `logins`.
+//! CONNACK), `order` (of the connections of one client), `budget`, `logins`.
 
 pub mod attempts;
 pub mod budget;

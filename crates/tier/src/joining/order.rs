@@ -1,43 +1,160 @@
-//! Keeps the connections of one client id in their order of arrival.
+//! Keeps the connections of one client in order, in the whole tier.
 //!
-//! A broker ends a client's former connection when it accepts the next one. A sensor that has
-//! published and closed several times during an outage would therefore lose most of its messages,
-//! and might end with an old value, if its connections reached the brokers together.
+//! A broker ends a client's former connection when it accepts the next one. Connections that have
+//! waited in an outage would reach the brokers together, so a sensor would lose values, and a device
+//! would be thrown out by an attempt that it has given up. A sensor that closes late and a device
+//! that gives up send the same bytes, so only the client's next connection tells them apart.
 //!
-//! Only a connection that has published and closed holds up later ones. It leaves when it has a
-//! broker, or when its CONNECT has been unanswered for a second.
+//! | an earlier connection that waits | when a later one looks for it |
+//! |---|---|
+//! | has published, or its CONNECT is at a broker | goes first |
+//! | has published nothing, or the later one can wait no longer | waits for the later one's answer |
+//! | has no broker when one accepts a later, connected client | is closed |
+//!
+//! [`ArrivalOrder`] has the closed sensors of one instance. A connection that has waited for a
+//! while is also *listed*: it is a [`Waiter`] in [`crate::wills::table`], whose filter tells the
+//! other members whom to ask. Only later connections ask, and each question also tells the earlier
+//! ones what to do. A member that does not answer in [`ASK_TIMEOUT`] is passed over.
 
-use super::client::LAST_ATTEMPT_AFTER;
-use super::logins::FAILED_AFTER;
-use crate::event::ClientKey;
+use crate::wills::{ClientKeys, Comeback, ComebackStage, WillKey};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// For how long after its CONNECT a connection can hold up others: its last attempt, the repeated
-/// SYN of that, and a second for the answer. One that takes longer sits in a queue of ours, which
-/// must not keep its device from the other brokers.
-const HOLD_UP_MAX: Duration = LAST_ATTEMPT_AFTER.saturating_add(Duration::from_secs(2));
+/// How long a connection waits for a member's answer, and for the first bytes of a `tcp` client.
+pub const ASK_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// A connection that has closed stops waiting this long before its time for attempts ends. Where
-/// logins take longer than a client id's connections are apart, the line would otherwise grow until
-/// it loses them. They then go at the intervals at which they came, as behind a plain proxy.
-pub const LAST_CHANCE: Duration = Duration::from_millis(500);
-
-/// Whether a later connection of the client id may stop waiting before this one has its answer.
-/// `waited` is the time since its CONNECT came.
-///
-/// Such a connection sends its packets with its CONNECT, as through a plain proxy. They would
-/// otherwise follow a round trip after the login, when the next login may have ended the session.
-/// A second broker gets them only if the first has closed unread, which is assumed of a reset within
-/// 100 ms. So a message can arrive twice only if a broker crashes in the middle of that login.
-pub fn may_be_overtaken(waited: Duration) -> bool {
-    waited + FAILED_AFTER + LAST_CHANCE >= LAST_ATTEMPT_AFTER
+/// What the other connections of its client mean for a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OrderTurn {
+    /// The connection may go on.
+    #[default]
+    Free,
+    /// An earlier connection goes first.
+    AfterEarlier,
+    /// A later connection goes first. A wrong password must cancel nobody, so its answer decides.
+    AfterLater,
+    /// A broker has accepted a later connection, which this one would throw out.
+    Superseded,
 }
 
-/// Where a connection stands among those of its client id.
+impl OrderTurn {
+    /// The turn after a question that took `round_trip`, and found an earlier connection that was
+    /// `lead_ms` ahead. The asker seems younger by the time that its question was under way, so
+    /// two connections of the same moment could otherwise wait for each other.
+    pub fn of_answer(lead_ms: Option<u32>, round_trip: Duration) -> Self {
+        let is_sure = lead_ms.is_some_and(|ms| u128::from(ms) > round_trip.as_millis() + 1);
+        if is_sure { Self::AfterEarlier } else { Self::Free }
+    }
+}
+
+/// What a connection tells the earlier ones of its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LaterConnection {
+    /// The connection asks whether it may go on.
+    Asks,
+    /// The connection can wait no longer, and sends its CONNECT now.
+    Passes,
+    /// A broker has accepted the connection, and its client is still there.
+    Accepted,
+    /// The connection's search has ended in any other way.
+    Ended,
+}
+
+impl LaterConnection {
+    /// The message for the members. It is a comeback that no hold matches, so that a member of any
+    /// release can read the batch in which it travels.
+    pub fn to_comeback(self, client: WillKey) -> Comeback {
+        let login = (self == Self::Passes).then_some(client);
+        let stage = match self {
+            Self::Asks | Self::Passes => ComebackStage::Connecting,
+            Self::Accepted => ComebackStage::Accepted,
+            Self::Ended => ComebackStage::NotAccepted,
+        };
+        Comeback { keys: ClientKeys { id: Some(client), login, ..ClientKeys::default() }, stage }
+    }
+
+    /// The reverse of [`Self::to_comeback`].
+    pub const fn of(comeback: &Comeback) -> Self {
+        match comeback.stage {
+            ComebackStage::Connecting if comeback.keys.login.is_some() => Self::Passes,
+            ComebackStage::Connecting => Self::Asks,
+            ComebackStage::Accepted => Self::Accepted,
+            _ => Self::Ended,
+        }
+    }
+}
+
+/// A listed connection, as the later ones of its client see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Waiter {
+    has_published: bool,
+    is_at_broker: bool,
+    turn: OrderTurn,
+    /// The lead over the newest connection that this one has let go first.
+    yielded_by: Duration,
+}
+
+impl Waiter {
+    /// `is_at_broker`: a broker has its CONNECT.
+    pub const fn new(has_published: bool, is_at_broker: bool) -> Self {
+        Self { has_published, is_at_broker, turn: OrderTurn::Free, yielded_by: Duration::ZERO }
+    }
+
+    /// What the later connections have ordered.
+    pub const fn turn(self) -> OrderTurn {
+        self.turn
+    }
+
+    /// The client turns out to have a message, which goes before the later connections.
+    pub fn record_published(&mut self) {
+        if !std::mem::replace(&mut self.has_published, true) && self.turn == OrderTurn::AfterLater {
+            self.turn = OrderTurn::Free;
+        }
+    }
+
+    /// The CONNECT goes to a broker if this returns [`OrderTurn::Free`].
+    pub fn begin_login(&mut self) -> OrderTurn {
+        self.is_at_broker = self.turn == OrderTurn::Free;
+        self.turn
+    }
+
+    /// The broker that had the CONNECT has failed.
+    pub const fn leave_broker(&mut self) {
+        self.is_at_broker = false;
+    }
+
+    /// Takes the news of a connection that seems to be `lead` younger. Returns whether this one
+    /// goes first.
+    ///
+    /// No device gives up within [`ASK_TIMEOUT`]. A smaller lead may be only the time that the
+    /// news was under way, even from this very connection, by way of the new process of an upgrade.
+    pub fn meet(&mut self, later: LaterConnection, lead: Duration) -> bool {
+        let is_newest = lead + ASK_TIMEOUT >= self.yielded_by;
+        self.turn = match later {
+            _ if lead <= ASK_TIMEOUT || self.turn == OrderTurn::Superseded => self.turn,
+            LaterConnection::Accepted => OrderTurn::Superseded,
+            LaterConnection::Passes => self.yield_to(lead),
+            LaterConnection::Asks if !self.has_published => self.yield_to(lead),
+            // One that has passed and asks again has failed, and waits for this one.
+            LaterConnection::Asks | LaterConnection::Ended if is_newest => {
+                self.yielded_by = Duration::ZERO;
+                OrderTurn::Free
+            }
+            LaterConnection::Asks | LaterConnection::Ended => self.turn,
+        };
+        self.is_at_broker || self.has_published && self.turn != OrderTurn::Superseded
+    }
+
+    fn yield_to(&mut self, lead: Duration) -> OrderTurn {
+        self.yielded_by = self.yielded_by.max(lead);
+        OrderTurn::AfterLater
+    }
+}
+
+/// Where a connection stands among those of its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
-    client: ClientKey,
+    client: WillKey,
     arrived: Instant,
     /// Decides between connections of the same instant.
     ticket: u64,
@@ -45,12 +162,13 @@ pub struct Rank {
 
 impl Rank {
     /// The rank of a connection that holds up nobody.
-    pub const fn new(client: ClientKey, arrived: Instant) -> Self {
+    pub const fn new(client: WillKey, arrived: Instant) -> Self {
         Self { client, arrived, ticket: u64::MAX }
     }
 }
 
-/// The connections that hold up others, each with what wakes those.
+/// The connections of one instance that have published and closed, each with what wakes the
+/// connections that it holds up.
 #[derive(Debug)]
 pub struct ArrivalOrder<S> {
     holders: BTreeMap<Rank, S>,
@@ -82,20 +200,11 @@ impl<S> ArrivalOrder<S> {
         self.holders.is_empty()
     }
 
-    /// The connection for which this one has to wait, and until when at most. It is the nearest, so
-    /// that each departure wakes only the next. Ask again after that.
-    ///
-    /// `extended_to`: closed clients have until then, because a broker has begun to answer.
-    pub fn earlier_connection(
-        &self,
-        rank: Rank,
-        extended_to: Option<Instant>,
-        now: Instant,
-    ) -> Option<(&S, Instant)> {
+    /// The connection for which this one has to wait. It is the nearest, so that each departure
+    /// wakes only the next. Ask again after that.
+    pub fn earlier_connection(&self, rank: Rank) -> Option<&S> {
         let (earlier, signal) = self.holders.range(..rank).next_back()?;
-        let usual = earlier.arrived + HOLD_UP_MAX;
-        let until = extended_to.map_or(usual, |extended| extended.max(usual));
-        (earlier.client == rank.client && now < until).then_some((signal, until))
+        (earlier.client == rank.client).then_some(signal)
     }
 }
 
@@ -103,19 +212,19 @@ impl<S> ArrivalOrder<S> {
 mod tests {
     use super::*;
     use crate::fixtures::start;
+    use LaterConnection::{Accepted, Asks, Ended, Passes};
 
     #[test]
     fn a_connection_waits_for_the_earlier_ones_of_its_client_id_alone() {
         let start = start();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let rank = |id, seconds| Rank::new(ClientKey::of(id).unwrap(), at(seconds));
+        let rank = |id, seconds| Rank::new(WillKey::of_id(id).unwrap(), at(seconds));
         let mut order = ArrivalOrder::default();
         // A close can be read later than that of a later connection.
         let [second, first, twin] = [(2, "second"), (1, "first"), (2, "twin")]
             .map(|(seconds, name)| order.enter(rank("meter", seconds), name));
-        let ahead = |order: &ArrivalOrder<&'static str>, rank| {
-            order.earlier_connection(rank, None, at(3)).map(|(name, _)| *name)
-        };
+        let ahead =
+            |order: &ArrivalOrder<&'static str>, rank| order.earlier_connection(rank).copied();
         let expected = [None, Some("first"), Some("second"), Some("twin")];
         assert_eq!([first, second, twin, rank("meter", 2)].map(|one| ahead(&order, one)), expected);
         for other in ["pump", "valve", "door", "lamp"] {
@@ -132,22 +241,67 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_may_be_overtaken_from_a_second_before_the_last_chance_of_the_next() {
-        let waits_ms = [0, 6499, 6500, 7500];
-        let found = waits_ms.map(|ms| may_be_overtaken(Duration::from_millis(ms)));
-        assert_eq!(found, [false, false, true, true]);
+    fn the_news_of_later_connections_decides_who_goes_first() {
+        for (has_published, news, turn, goes_first) in [
+            (true, &[Asks][..], OrderTurn::Free, true),
+            (false, &[Asks], OrderTurn::AfterLater, false),
+            (true, &[Asks, Passes], OrderTurn::AfterLater, true),
+            (false, &[Asks, Ended], OrderTurn::Free, false),
+            (true, &[Passes, Ended], OrderTurn::Free, true),
+            (true, &[Passes, Asks], OrderTurn::Free, true),
+            (true, &[Passes, Accepted], OrderTurn::Superseded, false),
+            (false, &[Accepted, Asks, Ended], OrderTurn::Superseded, false),
+        ] {
+            let mut waiter = Waiter::new(has_published, false);
+            let answers: Vec<_> =
+                news.iter().map(|later| waiter.meet(*later, Duration::from_secs(3))).collect();
+            assert_eq!((waiter.turn(), answers.last()), (turn, Some(&goes_first)), "{news:?}");
+        }
     }
 
     #[test]
-    fn a_connection_holds_up_others_for_ten_seconds_or_while_it_waits_for_a_broker_that_answers() {
-        let start = start();
-        let at = |ms| start + Duration::from_millis(ms);
-        let rank = |ms| Rank::new(ClientKey::of("meter").unwrap(), at(ms));
-        let mut order = ArrivalOrder::default();
-        order.enter(rank(0), ());
-        assert_eq!(order.earlier_connection(rank(5000), None, at(9999)), Some((&(), at(10_000))));
-        assert_eq!(order.earlier_connection(rank(5000), None, at(10_000)), None);
-        let extended = order.earlier_connection(rank(5000), Some(at(12_000)), at(10_000));
-        assert_eq!(extended, Some((&(), at(12_000))));
+    fn only_the_end_of_the_newest_connection_lets_an_earlier_one_go_on() {
+        let mut waiter = Waiter::new(false, false);
+        for (news, lead_ms, turn) in [
+            (Asks, 8000, OrderTurn::AfterLater),
+            (Asks, 4000, OrderTurn::AfterLater),
+            (Ended, 4000, OrderTurn::AfterLater),
+            (Ended, 7990, OrderTurn::Free),
+        ] {
+            waiter.meet(news, Duration::from_millis(lead_ms));
+            assert_eq!(waiter.turn(), turn);
+        }
+    }
+
+    #[test]
+    fn a_connect_at_a_broker_goes_first_and_gets_no_other_broker_once_it_is_superseded() {
+        let mut waiter = Waiter::new(false, false);
+        assert_eq!(waiter.begin_login(), OrderTurn::Free);
+        assert!(waiter.meet(Asks, Duration::from_secs(3)));
+        waiter.meet(Accepted, Duration::from_secs(3));
+        waiter.leave_broker();
+        assert_eq!(waiter.begin_login(), OrderTurn::Superseded);
+        assert!(!waiter.meet(Asks, Duration::from_secs(4)));
+    }
+
+    #[test]
+    fn a_connection_neither_waits_for_itself_nor_ends_itself_when_its_news_comes_back() {
+        let transit = Duration::from_millis(40);
+        let mut waiter = Waiter::new(true, false);
+        for news in [Asks, Passes, Accepted] {
+            waiter.meet(news, transit);
+            assert_eq!(waiter.turn(), OrderTurn::Free);
+        }
+        assert_eq!(OrderTurn::of_answer(Some(41), transit), OrderTurn::Free);
+        assert_eq!(OrderTurn::of_answer(Some(42), transit), OrderTurn::AfterEarlier);
+        assert_eq!(OrderTurn::of_answer(None, transit), OrderTurn::Free);
+    }
+
+    #[test]
+    fn each_news_survives_its_way_as_a_comeback() {
+        for news in [Asks, Passes, Accepted, Ended] {
+            let sent = news.to_comeback(WillKey::of_id("meter").unwrap()).by_id().unwrap();
+            assert_eq!(LaterConnection::of(&sent), news);
+        }
     }
 }

@@ -8,7 +8,8 @@
 //! and a client with a list of servers should get to its next one.
 //!
 //! All clients wait for a broker that has begun to answer at its MQTT port, however old the outage
-//! is. A plain proxy may be using that broker already.
+//! is. A plain proxy may be using that broker already. A client that has published and closed has no
+//! other server to go to, so it waits for its `join_timeout` after any fall.
 
 use crate::balance::Eligibility;
 use crate::endpoint::EndpointId;
@@ -26,9 +27,55 @@ const AFTER_RISE: Duration = Duration::from_secs(2);
 pub struct OutageWait {
     /// Until when clients wait. `None`: a broker can be tried, or none is expected.
     pub until: Option<Instant>,
-    /// Until when a client that has closed may begin an attempt, even if its own time is over. It
-    /// has spent that time waiting for a broker that had begun to answer.
-    pub closed_clients_until: Option<Instant>,
+    /// When the last outage ended. From then on, its clients only wait for the [`ReleasePace`].
+    pub ended_at: Option<Instant>,
+}
+
+/// Whether one more client may wait for a broker, in an instance that has so many `free` places
+/// left. The other half of the places stays for the clients of other pools.
+pub const fn has_room(waiting: usize, free: usize) -> bool {
+    waiting < free
+}
+
+/// Lets the clients that have waited go on at `join_rate`. Behind a plain proxy they would come
+/// back one by one, and a broker that has just started would not get them all in one second.
+#[derive(Clone, Copy, Debug)]
+pub struct ReleasePace {
+    credit: f64,
+    at: Instant,
+}
+
+impl ReleasePace {
+    /// How often clients are released.
+    pub const INTERVAL: Duration = Duration::from_millis(10);
+
+    /// The most credit, in seconds of the rate.
+    const BURST_S: f64 = 0.1;
+
+    /// With its full credit.
+    pub const fn new(now: Instant) -> Self {
+        Self { credit: f64::INFINITY, at: now }
+    }
+
+    /// Adds the credit up to `now`. `join_rate` is for each of the `brokers`, and the `instances`
+    /// that have waiting clients divide it. 0 is no limit.
+    pub fn advance(&mut self, join_rate: u32, brokers: usize, instances: usize, now: Instant) {
+        let rate = f64::from(join_rate) * brokers.max(1) as f64 / instances.max(1) as f64;
+        let earned = self.credit + rate * (now - self.at).as_secs_f64();
+        let credit_max = (rate * Self::BURST_S).max(1.0);
+        let credit = if join_rate == 0 { f64::INFINITY } else { earned.min(credit_max) };
+        *self = Self { credit, at: now };
+    }
+
+    /// Whether another client may go on.
+    pub fn has_credit(&self) -> bool {
+        self.credit >= 1.0
+    }
+
+    /// A client has gone on.
+    pub fn spend(&mut self) {
+        self.credit -= 1.0;
+    }
 }
 
 /// Follows the brokers of one pool.
@@ -37,8 +84,7 @@ pub struct OutageWatch {
     serving: Vec<EndpointId>,
     /// When a broker that served clients last went down, or left discovery's answer.
     fell_at: Option<Instant>,
-    /// When the broker that last began to answer in an outage should have its clients.
-    served_by: Option<Instant>,
+    wait: OutageWait,
 }
 
 impl OutageWatch {
@@ -58,10 +104,13 @@ impl OutageWatch {
         if is_closed {
             let returning = pool.endpoints.iter().filter(|view| view.is_returning());
             let served_by = returning.filter_map(|view| Some(view.rises_at? + AFTER_RISE)).min();
-            self.served_by = served_by;
             until = self.fell_at.map(|at| at + WAIT).max(served_by);
         }
-        OutageWait { until, closed_clients_until: self.served_by }
+        if self.wait.until.is_some() && until.is_none() {
+            self.wait.ended_at = Some(now);
+        }
+        self.wait.until = until;
+        self.wait
     }
 }
 
@@ -101,7 +150,7 @@ mod tests {
             let now = start + Duration::from_secs(second);
             wait = watch.observe(&snapshot(states, now), now);
         }
-        [wait.until, wait.closed_clients_until].map(|time| time.map(|at| (at - start).as_secs()))
+        [wait.until, wait.ended_at].map(|time| time.map(|at| (at - start).as_secs()))
     }
 
     #[test]
@@ -124,23 +173,43 @@ mod tests {
             ("u d x", None),
             ("uu xu xd", Some(13)),
         ] {
-            assert_eq!(wait_after(each_second), [until_s, None], "{each_second}");
+            assert_eq!(wait_after(each_second)[0], until_s, "{each_second}");
         }
     }
 
     #[test]
     fn clients_go_on_waiting_for_a_broker_that_has_begun_to_answer() {
         for (each_second, expected) in [
-            ("u x a", [Some(13), Some(7)]),
-            ("u x x x x x x x x x x x a", [Some(17), Some(17)]),
+            ("u x a", [Some(13), None]),
+            ("u x x x x x x x x x x x a", [Some(17), None]),
             ("u x x x x x x x x x x x a x", [Some(13), None]),
-            ("n x a", [Some(7), Some(7)]),
+            ("n x a", [Some(7), None]),
             ("n x b", [None, None]),
-            // Sensors that have waited still get their turn.
-            ("u x a u", [None, Some(7)]),
+            ("u x a u u", [None, Some(3)]),
             ("uu ux ua", [None, None]),
         ] {
             assert_eq!(wait_after(each_second), expected, "{each_second}");
+        }
+    }
+
+    #[test]
+    fn a_second_releases_the_rate_of_all_brokers_divided_among_the_instances() {
+        for (join_rate, brokers, instances, expected) in [
+            (1000, 1, 1, 1099..=1100),
+            (1000, 3, 2, 1649..=1650),
+            (5, 1, 1, 5..=6),
+            (0, 1, 3, 9000..=9000),
+        ] {
+            let start = start();
+            let (mut pace, mut released) = (ReleasePace::new(start), 0);
+            for step in 0..=100 {
+                pace.advance(join_rate, brokers, instances, start + ReleasePace::INTERVAL * step);
+                while released < 9000 && pace.has_credit() {
+                    pace.spend();
+                    released += 1;
+                }
+            }
+            assert!(expected.contains(&released), "{join_rate}: {released}");
         }
     }
 }

@@ -104,7 +104,8 @@ impl NameDoubts {
         Self(if holds { self.0 | bit } else { self.0 & !bit })
     }
 
-    const fn has(self, doubt: NameDoubt) -> bool {
+    /// Whether the set has this doubt.
+    pub const fn has(self, doubt: NameDoubt) -> bool {
         self.0 & 1 << doubt as u8 != 0
     }
 }

@@ -98,6 +98,14 @@ impl Tenant {
         }
     }
 
+    /// The key under which the connections of this tenant's client keep their order. No hold or
+    /// job has it. Equal names in another pool may be those of another cluster's client.
+    pub fn order_key(self, client_id: &str, pool: &str) -> Option<WillKey> {
+        let names = self.0.0.get().to_le_bytes();
+        let parts = [client_id.as_bytes(), &names, pool.as_bytes()];
+        (!client_id.is_empty()).then(|| WillKey::of(parts.map(Some)))
+    }
+
     /// Whether only the pools differ, if anything. An unchanged client may have been sent to
     /// another pool on purpose.
     fn has_same_names(self, other: Self) -> bool {

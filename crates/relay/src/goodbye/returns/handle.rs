@@ -6,6 +6,7 @@ use super::hold_ends::{HoldChannels, HoldEnds};
 use super::lookup::{self, ClientLookup, LookupQueue};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -63,6 +64,8 @@ pub(in crate::goodbye) struct ReturnSignals {
 pub(in crate::goodbye) struct ReturnState {
     pub(in crate::goodbye) table: WillTable,
     pub(in crate::goodbye) holds: HoldEnds,
+    /// Each tells a waiting connection that it is superseded.
+    pub(super) waiters: HashMap<EntryNumber, oneshot::Sender<()>>,
     pub(super) to_predecessor: Option<mpsc::Sender<ComebackRequest>>,
 }
 
@@ -127,6 +130,14 @@ impl PendingRelease {
             self.recognition |= reply.unwrap_or_default();
             self.of_members.pop();
         }
+    }
+
+    /// What the replies so far say, even those behind one that is missing.
+    pub(crate) fn into_recognition(mut self) -> Recognition {
+        for mut reply in self.pending.into_iter().chain(self.of_members) {
+            self.recognition |= reply.try_recv().unwrap_or_default();
+        }
+        self.recognition
     }
 }
 
@@ -389,6 +400,9 @@ impl Returns {
                 let Some(hold) = state.holds.channels.get_mut(number) else { continue };
                 endings.extend(hold.ending.take().map(|sender| (sender, *ending)));
                 pending.extend(hold.add_waiter());
+            }
+            for waiter in effects.superseded.iter().filter_map(|it| state.waiters.remove(it)) {
+                waiter.send(()).ok();
             }
             let to_predecessor = effects.concerns_predecessor.then(|| state.to_predecessor.clone());
             (effects, to_predecessor.flatten())

@@ -8,7 +8,7 @@
 //! Reading order: `handle` (the table, and the way of a comeback), `hold_ends` (how a comeback
 //! reaches a hold), `members` (tables on other members), `lookup` (clients on other members),
 //! `request` (what is sent to them), `membership` (by which cluster), `link` (the table of the old
-//! process of an upgrade).
+//! process of an upgrade), `waiters` (connections without a broker, which are found in the same way).
 
 mod handle;
 mod hold_ends;
@@ -17,6 +17,7 @@ pub(super) mod lookup;
 mod members;
 mod membership;
 mod request;
+mod waiters;
 
 pub(super) use handle::ComebackSource;
 pub use handle::{PendingRelease, Returns};
@@ -27,6 +28,7 @@ pub(super) use lookup::ClientScan;
 pub use lookup::is_just_lost;
 pub use membership::Membership;
 pub(super) use request::FoundClient;
+pub(crate) use waiters::ListedConnection;
 
 use std::sync::Arc;
 use tidegate_runtime::tasks::Tasks;

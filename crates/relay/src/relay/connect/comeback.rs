@@ -70,7 +70,7 @@ impl ComebackState {
         if recognition.is_none() && !returns.is_any() {
             return false;
         }
-        let Recognition { is_known, is_cancelled } = recognition.unwrap_or_default();
+        let Recognition { is_known, is_cancelled, .. } = recognition.unwrap_or_default();
         let mut details = connection.details();
         if is_known {
             details.set_known();

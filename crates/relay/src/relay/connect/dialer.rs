@@ -4,12 +4,14 @@
 //! An implementation only sends and receives. Every decision is on the other side of this seam.
 
 use crate::goodbye::Partings;
+use std::task::Poll;
 use tidegate_brokers::pool::{LateAnswer, Slot};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::joining::client::ClientEnd;
 use tidegate_tier::joining::join::Verdict;
+use tidegate_tier::wills::WillKey;
 use tokio::time::Instant;
 
 /// Connects one client to brokers.
@@ -53,6 +55,24 @@ pub trait Dialer {
         link: &mut Self::Link,
         reads_client: bool,
     ) -> impl Future<Output = AuthenticationEnd>;
+
+    /// Whether the client has sent a message behind its CONNECT so far.
+    fn has_published(&self) -> bool;
+
+    /// The order key of a `tcp` client, if its first bytes are a CONNECT with a client id.
+    /// `Pending`: too few of them have been read.
+    fn tcp_key(&self) -> Poll<Option<WillKey>>;
+
+    /// Reads a `tcp` client until [`Dialer::tcp_key`] is ready. Cancel-safe.
+    fn read_tcp_key(&self) -> impl Future<Output = ()>;
+
+    /// Appends the broker's first packet for a `tcp` client to `reply`. Returns whether that accepts
+    /// the client. Cancel-safe.
+    fn read_connack(
+        &self,
+        link: &mut Self::Link,
+        reply: &mut Vec<u8>,
+    ) -> impl Future<Output = bool>;
 
     /// Passes on what a client that has given up has sent behind its CONNECT.
     fn send_requests(&self, link: &mut Self::Link);

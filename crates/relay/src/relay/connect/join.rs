@@ -32,16 +32,11 @@ pub(crate) async fn join(
     let PendingClient { stream, pool, proxy_tlvs, tls, connect_info, upgrade, leftover, .. } =
         client;
     let connect_info = connect_info.as_ref();
-    let mut early = Vec::new();
-    if connect_info.is_none() {
-        std::mem::swap(&mut early, leftover);
-    }
     let dialer = SocketDialer {
         connection: &connection,
         context: &context,
         pool,
         connect_info,
-        early: &early,
         client: ClientSide::new(stream, leftover, guard, connect_info),
         peer,
         local,
@@ -68,18 +63,8 @@ pub(crate) async fn join(
         started,
     };
     let mut search = BrokerSearch::new(&searcher);
-    let client_end = async {
-        match connect_info {
-            Some(_) => dialer.client.read_until_end().await,
-            None => dialer.client.watch_for_end(arrival.at).await,
-        }
-    };
-    let outcome = search.run(client_end).await;
+    let outcome = search.run(dialer.client.read_until_end()).await;
     let mut client = dialer.client.lock();
-    if outcome.is_err() && connect_info.is_none() && context.fallback.is_some() {
-        // Keep the client's early bytes for a broker of the fallback pool.
-        client.leftover.extend_from_slice(&early);
-    }
     let found = outcome.map_err(|refusal| conclude(refusal, &search.join, &dialer))?;
     let FoundBroker { mut slot, endpoint, link: SocketLink { stream, lease, .. }, answer } = found;
     if let Some(lease) = lease {

@@ -8,8 +8,8 @@
 //! simulation: `dialer` is their seam, and `sockets` its real side. `client_side` reads the client
 //! meanwhile, and `authentication` relays AUTH packets.
 //!
-//! `arrival` keeps the order of one client id, `handshake` does TLS with either side, `comeback`
-//! ends the hold of a will, and `reject` closes a refused client.
+//! `order` and `arrival` keep the order of one client's connections, `handshake` does TLS with either
+//! side, `comeback` ends the hold of a will, and `reject` closes a refused client.
 
 pub(super) mod arrival;
 mod authentication;
@@ -19,6 +19,7 @@ pub(super) mod dialer;
 pub(super) mod establish;
 pub(super) mod handshake;
 pub(super) mod join;
+mod order;
 pub(super) mod pending_client;
 pub(super) mod preface;
 pub(super) mod reject;

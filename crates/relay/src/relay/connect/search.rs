@@ -40,7 +40,8 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
     pub(crate) fn new(searcher: &'a SearchingClient<'a, D>) -> Self {
         let (settings, arrival) = (searcher.join_settings(), searcher.arrival);
         let now = searcher.started.into_std();
-        let join = Join::new(settings, arrival.client(), arrival.at, now);
+        let (client, visibility) = arrival.client();
+        let join = Join::new(settings, client, visibility, arrival.at, now);
         let (tasks, pool) = (SearchTasks::new(searcher), PoolAccess::new(searcher));
         Self { searcher, join, tasks, pool, pick: None, last_broker: None, now }
     }
@@ -98,14 +99,11 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
         interruption: &mut impl FnMut(&mut Context<'_>) -> Poll<Input>,
     ) -> Action {
         let awaited = match task {
-            Task::AwaitEarlierConnection => {
-                self.pool.earlier_connection.take().map(Awaited::EarlierConnection)
-            }
             Task::AwaitPick => self.pick.take().map(Awaited::Pick),
             Task::AwaitCapacity(_) => Some(Awaited::Capacity(self.join.excluded().to_vec())),
             _ => None,
         };
-        let dialer = self.searcher.dialer;
+        let SearchingClient { dialer, arrival, .. } = *self.searcher;
         let Self { join, tasks, pool, .. } = self;
         let end = {
             let mut running = pin!(tasks.perform(task, awaited.unwrap_or(Awaited::Nothing)));
@@ -128,6 +126,11 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
                         Poll::Ready(timeout) => timeout,
                         Poll::Pending if matches!(task, Task::Authenticate { .. }) => {
                             return Poll::Pending;
+                        }
+                        Poll::Pending
+                            if join.is_listed() && arrival.poll_superseded(context).is_ready() =>
+                        {
+                            Input::Superseded
                         }
                         Poll::Pending => ready!(interruption(context)),
                     };
@@ -224,6 +227,11 @@ impl<'a, D: Dialer> BrokerSearch<'a, D> {
             Outcome::NoBroker(None) => CloseReason::NoEndpoint.into(),
             Outcome::NotAdmitted => ConnectionEnd::with(CloseReason::Overloaded, Overloaded).into(),
             Outcome::ClientGone => CloseReason::ClientGone.into(),
+            Outcome::Superseded if self.searcher.dialer.has_published() => {
+                let cause = "its messages were not delivered";
+                ConnectionEnd::with(CloseReason::Superseded, cause).into()
+            }
+            Outcome::Superseded => CloseReason::Superseded.into(),
         })
     }
 

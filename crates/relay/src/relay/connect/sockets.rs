@@ -1,7 +1,7 @@
 //! The real [`Dialer`]: connects to a broker, sends PROXY header and CONNECT, and reads the answer.
 
 use super::authentication::Authentication;
-use super::client_side::ClientSide;
+use super::client_side::{ClientSide, FirstBytes};
 use super::dialer::{
     AttemptFailure, AuthenticationEnd, BrokerAnswer, BrokerLink, Dialer, FirstAnswer,
 };
@@ -20,6 +20,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tidegate_brokers::pool::{
     LateAnswer, Lease, PortsUsedUp, ProxyProtocol, Settings as PoolSettings, Transport, WsUpstream,
@@ -29,9 +30,11 @@ use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::local_addresses;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
+use tidegate_tier::joining::client::SentAhead;
 use tidegate_tier::joining::failover::timed_out;
 use tidegate_tier::joining::join::Verdict;
 use tidegate_tier::ports::used_up::AddressPair;
+use tidegate_tier::wills::WillKey;
 use tidegate_tls::{OutboundTls, TlsFacts};
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{DISCONNECT, Decoded, EarlyPacket, FirstReply, decode_first_reply};
@@ -118,8 +121,6 @@ pub(crate) struct SocketDialer<'a> {
     pub(crate) pool: &'a PoolSettings,
     /// `None` on a `tcp` listener.
     pub(crate) connect_info: Option<&'a ConnectInfo>,
-    /// What a `tcp` client has sent so far.
-    pub(crate) early: &'a [u8],
     pub(super) client: ClientSide<'a>,
     pub(crate) peer: SocketAddr,
     pub(crate) local: Option<SocketAddr>,
@@ -169,7 +170,9 @@ impl Dialer for SocketDialer<'_> {
     fn attach_packets(&self, link: &mut SocketLink) {
         let leftover = &*self.client.lock().leftover;
         let allowed = PacketLimiter::allowed(leftover, &self.context.settings, self.connection);
-        link.attached_bytes = EarlyPacket::whole(allowed).len();
+        let attached =
+            if self.connect_info.is_some() { EarlyPacket::whole(allowed) } else { allowed };
+        link.attached_bytes = attached.len();
     }
 
     /// A `tcp` client has no CONNECT, and is joined when its first bytes are sent.
@@ -178,8 +181,8 @@ impl Dialer for SocketDialer<'_> {
         let Some(connect_info) = self.connect_info else {
             sent.map_err(|_error| ConnectFailure::TcpRefused)?;
             let reply = std::mem::take(&mut link.received);
-            let verdict = Verdict::Accepted;
-            let answer = BrokerAnswer { verdict, reply, keep_alive_s: None, attached_bytes: 0 };
+            let (verdict, attached_bytes) = (Verdict::Accepted, link.attached_bytes);
+            let answer = BrokerAnswer { verdict, reply, keep_alive_s: None, attached_bytes };
             return Ok(FirstAnswer::Final(answer));
         };
         if sent.is_err() {
@@ -204,6 +207,41 @@ impl Dialer for SocketDialer<'_> {
         poll_fn(|task| exchange.poll(&mut self.client.lock(), task)).await
     }
 
+    fn has_published(&self) -> bool {
+        self.client.lock().sent_ahead() == SentAhead::Publish
+    }
+
+    fn tcp_key(&self) -> Poll<Option<WillKey>> {
+        match self.client.lock().first_bytes {
+            FirstBytes::Awaited => Poll::Pending,
+            FirstBytes::Connect { key, .. } => Poll::Ready(key),
+            FirstBytes::Parsed | FirstBytes::Other => Poll::Ready(None),
+        }
+    }
+
+    fn read_tcp_key(&self) -> impl Future<Output = ()> {
+        poll_fn(|task| self.client.lock().poll_first_bytes(task))
+    }
+
+    async fn read_connack(&self, link: &mut SocketLink, reply: &mut Vec<u8>) -> bool {
+        let FirstBytes::Connect { version, .. } = self.client.lock().first_bytes else {
+            return false;
+        };
+        loop {
+            match decode_first_reply(reply, version, self.context.settings.preface_bytes_max) {
+                Ok(Decoded::Complete { value: FirstReply::Connack(connack), .. }) => {
+                    return connack.is_accepted();
+                }
+                Ok(Decoded::Incomplete { .. }) => {}
+                _ => return false,
+            }
+            // The forwarding finds the end again.
+            if !link.stream.read_into(reply).await.is_ok_and(|count| count > 0) {
+                return false;
+            }
+        }
+    }
+
     fn send_requests(&self, link: &mut SocketLink) {
         let leftover = std::mem::take(self.client.lock().leftover);
         let allowed = PacketLimiter::allowed(&leftover, &self.context.settings, self.connection);
@@ -221,9 +259,9 @@ impl Dialer for SocketDialer<'_> {
 }
 
 impl SocketDialer<'_> {
-    /// The first bytes for the broker after the PROXY header.
+    /// The CONNECT, which follows the PROXY header. All bytes of a `tcp` client are attached ones.
     pub(crate) fn first_bytes(&self) -> &[u8] {
-        self.connect_info.map_or(self.early, |connect_info| connect_info.bytes.as_slice())
+        self.connect_info.map_or(&[], |connect_info| connect_info.bytes.as_slice())
     }
 
     /// Whether the client has chosen a part of the request for its broker's WebSocket.

@@ -5,6 +5,7 @@ use super::arrival::ClientArrival;
 use super::comeback::{ComebackState, report_unserved};
 use super::dialer::{BrokerLink, Dialer};
 use crate::goodbye::Goodbyes;
+use crate::goodbye::waiting_room::Seat;
 use crate::relay::connection::Connection;
 use crate::relay::details::{AwaitedBroker, ConnectionOrigin, Details};
 use std::net::SocketAddr;
@@ -19,10 +20,10 @@ use tidegate_tier::event::ClientKey;
 use tidegate_tier::health::served::CredentialsKey;
 use tidegate_tier::joining::failover::Destination;
 use tidegate_tier::joining::join::{JoinNotice, JoinSettings, ProbeState, Surroundings};
+use tidegate_tier::joining::order::{OrderTurn, Waiter};
 use tidegate_tier::joining::outage::OutageWait;
 use tidegate_tier::joining::report::Progress;
 use tidegate_tier::joining::stops::TurnTicket;
-use tokio_util::sync::CancellationToken;
 
 /// A client that looks for a broker of one pool.
 pub(crate) struct SearchingClient<'a, D> {
@@ -100,8 +101,8 @@ pub(super) struct PoolAccess<'a, D: Dialer> {
     pub(super) suspects: Suspects,
     /// Connections with an unanswered CONNECT. They stay open to show when their brokers close.
     pub(super) abandoned: Vec<(EndpointId, D::Link)>,
-    /// Tells when the connection that holds this one up has left.
-    pub(super) earlier_connection: Option<CancellationToken>,
+    /// Set once the client has waited in an outage.
+    seat: Option<Seat>,
 }
 
 impl<'a, D: Dialer> PoolAccess<'a, D> {
@@ -113,7 +114,7 @@ impl<'a, D: Dialer> PoolAccess<'a, D> {
             slot: None,
             suspects: Suspects::default(),
             abandoned: Vec::new(),
-            earlier_connection: None,
+            seat: None,
         }
     }
 
@@ -144,9 +145,12 @@ impl<D: Dialer> Surroundings for PoolAccess<'_, D> {
             JoinNotice::Fallback(report) => self.request.iter().for_each(|own| own.report(report)),
             JoinNotice::NobodyToBlame => self.suspects = Suspects::default(),
             JoinNotice::Unserved => searcher.report_unserved(),
-            JoinNotice::Published { holds_up } => {
-                searcher.arrival.record_published(searcher.client_key().filter(|_| holds_up));
+            JoinNotice::Published => searcher.arrival.record_published(searcher.order_key()),
+            JoinNotice::Listed { is_at_broker } => searcher.list(is_at_broker),
+            JoinNotice::LeftBroker => {
+                searcher.arrival.change_waiter(Waiter::leave_broker);
             }
+            JoinNotice::Accepted => searcher.supersede_earlier(),
             JoinNotice::StepsAside => searcher.arrival.step_aside(),
         }
     }
@@ -167,12 +171,27 @@ impl<D: Dialer> Surroundings for PoolAccess<'_, D> {
         self.searcher.goodbyes.returns.is_any()
     }
 
-    fn earlier_connection(&mut self) -> Option<Instant> {
-        let searcher = self.searcher;
-        let (has_left, until) =
-            searcher.arrival.earlier_connection(searcher.pool, || searcher.client_key())?;
-        self.earlier_connection = Some(has_left);
-        Some(until)
+    fn take_room_to_wait(&mut self) -> bool {
+        if self.seat.is_none() {
+            self.seat = self.searcher.goodbyes.waiting_room.take_seat();
+        }
+        self.seat.is_some()
+    }
+
+    fn is_releasing(&self) -> bool {
+        self.searcher.pool.is_releasing()
+    }
+
+    fn needs_look(&self) -> bool {
+        self.searcher.needs_look()
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.searcher.arrival.is_awaited()
+    }
+
+    fn begin_login(&mut self) -> OrderTurn {
+        self.searcher.arrival.change_waiter(Waiter::begin_login).unwrap_or_default()
     }
 
     fn is_turn_of_stopped(&mut self, ticket: &mut Option<TurnTicket>, now: Instant) -> bool {

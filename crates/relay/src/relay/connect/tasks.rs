@@ -10,8 +10,7 @@ use tidegate_brokers::pool::{PickOutcome, Slot};
 use tidegate_tier::balance::PickRefusal;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::joining::client::{LoginEnd, SentAhead};
-use tidegate_tier::joining::join::{Input, Leave, Picked, Task};
-use tokio_util::sync::CancellationToken;
+use tidegate_tier::joining::join::{Input, Leave, Picked, Task, Verdict};
 
 /// The result of a task.
 pub(super) enum TaskEnd {
@@ -34,7 +33,6 @@ pub(super) struct SearchTasks<'a, D: Dialer> {
 /// What a wait takes over from the search, and gives up when it is cancelled.
 pub(super) enum Awaited {
     Nothing,
-    EarlierConnection(CancellationToken),
     Pick(PickOutcome),
     /// Capacity at any broker but these.
     Capacity(Vec<EndpointId>),
@@ -51,7 +49,10 @@ impl<'a, D: Dialer> SearchTasks<'a, D> {
         let (sleep, sleep_until) = (|span| searcher.sleep(span), |at| dialer.sleep_until(at));
         let mut input = Input::Done;
         match (task, awaited, &mut self.link) {
-            (Task::AwaitOutageEnd, ..) => Box::pin(pool.outage_over()).await,
+            (Task::AwaitOutageEnd, ..) => {
+                let instances = searcher.goodbyes.returns.instances_with_waiters();
+                Box::pin(pool.await_release(instances)).await;
+            }
             (Task::AwaitAdmission, ..) => {
                 let client_id = || connection.details().client_id.clone();
                 if pool.admit(searcher.peer.ip(), client_id, sleep).await.is_err() {
@@ -62,9 +63,8 @@ impl<'a, D: Dialer> SearchTasks<'a, D> {
                 let returns = &searcher.goodbyes.returns;
                 searcher.comeback.release(returns, searcher.origin, connection, sleep_until).await;
             }
-            (Task::AwaitEarlierConnection, Awaited::EarlierConnection(it), _) => {
-                it.cancelled().await
-            }
+            (Task::Look, ..) => input = Input::Looked(Box::pin(searcher.look()).await),
+            (Task::Pass, ..) => Box::pin(searcher.pass()).await,
             (Task::AwaitCapacity(options), Awaited::Capacity(excluded), _) => {
                 let request = searcher.pick_request(&excluded, options.allows_last_resort);
                 let picked = pool.pick_or_await_capacity(&request, options.may_claim).await;
@@ -102,6 +102,13 @@ impl<'a, D: Dialer> SearchTasks<'a, D> {
             (Task::Authenticate { reads_client }, _, Some(link)) => {
                 let end = Box::pin(dialer.authenticate(link, reads_client)).await;
                 input = self.keep_authentication(end);
+            }
+            (Task::ReadConnack, _, Some(link)) => {
+                if let Some(answer) = &mut self.answer
+                    && Box::pin(dialer.read_connack(link, &mut answer.reply)).await
+                {
+                    input = Input::Answered(Verdict::Accepted);
+                }
             }
             _ => std::future::pending().await,
         }

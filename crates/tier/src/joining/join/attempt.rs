@@ -1,8 +1,8 @@
 //! The steps of a [`Join`](super::Join) at one broker, from the slot to the report.
 
 use super::{
-    Action, AfterReport, Attempt, Broker, Input, JoinNotice, Leave, Milestone, Outcome, Pick,
-    Request, State, Step, Surroundings, Task, Verdict,
+    Action, AfterReport, Attempt, Broker, Input, JoinNotice, Leave, Look, Milestone, Outcome, Pick,
+    Request, State, Step, Surroundings, Task, Verdict, Visibility,
 };
 use crate::balance::WAIT_MAX;
 use crate::event::ConnectFailure;
@@ -11,7 +11,7 @@ use crate::joining::failover::{
     AttemptEnd, Destination, NextStep, PROMPT, RETRY_PAUSE, Situation, next_step, timed_out,
 };
 use crate::joining::logins::FAILED_AFTER;
-use crate::joining::order::may_be_overtaken;
+use crate::joining::order::OrderTurn;
 use crate::joining::report::{
     Abandoned, AttemptFault, AttemptReport, AttemptResult, FailedAttempt, Progress,
 };
@@ -40,7 +40,12 @@ impl<P: Surroundings> Step<'_, P> {
         }
         join.begun = join.begun.saturating_add(1);
         let (by, is_retry) = (join.times_out_at, join.begun > 1);
-        let attempt = Attempt { broker, started: self.now, excused: Duration::ZERO };
+        let attempt = Attempt {
+            broker,
+            started: self.now,
+            excused: Duration::ZERO,
+            overtakes: pick.overtakes,
+        };
         self.enter(State::Dialing(attempt), Task::Dial { endpoint: broker.endpoint, by, is_retry })
     }
 
@@ -88,11 +93,11 @@ impl<P: Surroundings> Step<'_, P> {
             let state = State::CheckingApi { attempt, since: self.now };
             return self.enter(state, Task::CheckApi(attempt.broker.endpoint));
         }
-        self.release_will_last(attempt)
+        self.look_last(attempt)
     }
 
     pub(super) fn api_open(&mut self, attempt: Attempt, since: Instant) -> Action {
-        self.release_will_last(attempt.excusing(self.now - since))
+        self.look_last(attempt.excusing(self.now - since))
     }
 
     /// The broker stops or starts, so operators see it as one that refuses connections.
@@ -101,8 +106,23 @@ impl<P: Surroundings> Step<'_, P> {
         Action::Report(self.fail(attempt, failure), None)
     }
 
+    /// An earlier connection may have closed or been listed while this one waited for its broker.
+    fn look_last(&mut self, attempt: Attempt) -> Action {
+        if !attempt.overtakes && self.pool.needs_look() {
+            return self.look(Some(attempt));
+        }
+        self.release_will_last(attempt)
+    }
+
+    /// Gives up a broker that has nothing of the client yet, and is not at fault.
+    pub(super) fn step_back(&mut self, attempt: Attempt) -> Action {
+        let result = AttemptResult::Abandoned(Abandoned::Connecting);
+        let report = self.report(attempt, result, AttemptFault::Client, AfterReport::NextAttempt);
+        Action::Report(report, None)
+    }
+
     /// A broker would take the CONNECT for a takeover, and publish a will that is still held.
-    fn release_will_last(&mut self, attempt: Attempt) -> Action {
+    pub(super) fn release_will_last(&mut self, attempt: Attempt) -> Action {
         if self.pool.expects_returns() {
             let state = State::ReleasingWillLast { attempt, since: self.now };
             return self.enter(state, Task::ReleaseWill);
@@ -111,11 +131,15 @@ impl<P: Surroundings> Step<'_, P> {
     }
 
     pub(super) fn log_in(&mut self, attempt: Attempt) -> Action {
+        if self.join.is_listed() && self.pool.begin_login() != OrderTurn::Free {
+            return self.step_back(attempt);
+        }
+        // A sensor's packets would otherwise follow a round trip after its login, when its next
+        // login may have ended the session. A second broker gets them only if the first has closed
+        // unread. A fallback, however, takes a client from a broker that may still process them.
         let join = &*self.join;
-        // A fallback takes a client away from a broker that may still process its packets.
-        let attaches_packets = join.client == ClientState::Published
-            && may_be_overtaken(self.now - join.arrived)
-            && !join.settings.has_fallback;
+        let attaches_packets = !join.settings.is_mqtt
+            || join.client == ClientState::Published && !join.settings.has_fallback;
         self.enter(State::LoggingIn(attempt, self.request()), Task::LogIn { attaches_packets })
     }
 
@@ -144,7 +168,6 @@ impl<P: Surroundings> Step<'_, P> {
             }
             Milestone::Unserved => {
                 self.pool.notify(JoinNotice::Unserved);
-                self.pool.notify(JoinNotice::StepsAside);
                 request.next = if timeout.is_some() { Milestone::End } else { Milestone::Silent };
             }
             Milestone::Silent => {
@@ -213,6 +236,8 @@ impl<P: Surroundings> Step<'_, P> {
 
     /// How long the rest takes is up to the client, so the broker counts as having answered.
     pub(super) fn challenged(&mut self, attempt: Attempt, request: Request) -> Action {
+        self.join.visibility = Visibility::Aside;
+        self.pool.notify(JoinNotice::StepsAside);
         self.notify(Progress::Challenged(attempt.latency(self.now)));
         self.enter(
             State::Authenticating { attempt, since: self.now },
@@ -328,6 +353,16 @@ impl<P: Surroundings> Step<'_, P> {
             State::Dialing(attempt)
             | State::CheckingApi { attempt, .. }
             | State::ReleasingWillLast { attempt, .. } => (attempt, Abandoned::Connecting, None),
+            State::Looking(Look { attempt: Some(attempt), .. })
+            | State::BetweenLooks { look: Look { attempt: Some(attempt), .. }, .. }
+            | State::Passing { attempt, .. } => {
+                let result = AttemptResult::Abandoned(Abandoned::Connecting);
+                let after = AfterReport::Finish(outcome);
+                return Action::Report(
+                    self.report(attempt, result, AttemptFault::Client, after),
+                    None,
+                );
+            }
             State::Upgrading(attempt, request) => {
                 (attempt, Abandoned::Unanswered, self.leave(request, true))
             }
@@ -371,6 +406,9 @@ impl<P: Surroundings> Step<'_, P> {
     /// Decides whose fault a failure is, and what follows it.
     fn fail(&mut self, attempt: Attempt, failure: Failure) -> AttemptReport {
         let (Failure { kind, end, .. }, endpoint) = (failure, attempt.broker.endpoint);
+        if self.join.is_listed() {
+            self.pool.notify(JoinNotice::LeftBroker);
+        }
         let step = next_step(end, &self.situation(attempt, end));
         let is_refusal = match end {
             AttemptEnd::Reset => step != NextStep::RetrySameBroker,

@@ -5,6 +5,7 @@ use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
 use crate::joining::client::{ClientEnd, LoginEnd, SentAhead};
 use crate::joining::failover::Destination;
+use crate::joining::order::OrderTurn;
 use crate::joining::outage::OutageWait;
 use crate::joining::report::{AttemptReport, FailedAttempt, FallbackReport, Progress};
 use crate::joining::stops::TurnTicket;
@@ -49,6 +50,10 @@ pub enum Input {
     FallbackBegan,
     /// The connection is closed by an order, or with its process.
     Cancelled,
+    /// A broker has accepted a later connection of the client.
+    Superseded,
+    /// The result of [`Task::Look`].
+    Looked(OrderTurn),
     /// The pool's `admission` has refused the client.
     NotAdmitted,
     /// The result of a pick, or of a wait for one.
@@ -135,14 +140,17 @@ pub struct PickOptions {
 pub enum Task {
     /// Nothing but the deadline ends it.
     Sleep,
-    /// Wait until the pool has a broker, or expects none any longer.
+    /// Wait until the pool has a broker, or expects none any longer, and has released the client.
     AwaitOutageEnd,
     /// Wait for the pool's `admission`. It may end with [`Input::NotAdmitted`].
     AwaitAdmission,
     /// End the hold of the client's will, if it has one.
     ReleaseWill,
-    /// Wait until the connection that [`Surroundings::earlier_connection`] has found has left.
-    AwaitEarlierConnection,
+    /// Wait for the client's earlier connections at this instance, and ask the members for theirs.
+    /// It ends with [`Input::Looked`].
+    Look,
+    /// Tell the client's earlier connections that this one passes them.
+    Pass,
     /// Pick once more. After a refusal, wait for free capacity before [`Input::Picked`].
     AwaitCapacity(PickOptions),
     /// Wait for the answer to a claim, or in the broker's queue. It ends with [`Input::Picked`].
@@ -177,6 +185,9 @@ pub enum Task {
         /// The client's end has not been relayed.
         reads_client: bool,
     },
+    /// Read the broker's first packet for a `tcp` client that is joined already. It ends with
+    /// [`Input::Answered`] if that accepts the client.
+    ReadConnack,
 }
 
 /// How a connection is left whose request has no answer.
@@ -205,6 +216,8 @@ pub enum Outcome {
     BackToFallback,
     /// Nobody waits for an answer.
     ClientGone,
+    /// A broker has accepted a later connection of the client.
+    Superseded,
     /// The pool's `admission` has refused the client.
     NotAdmitted,
     /// The pool had no broker for this reason, or else its fallback takes the client.
@@ -258,13 +271,19 @@ pub enum JoinNotice {
     NobodyToBlame,
     /// For a job that has closed this client: it has got no broker so far.
     Unserved,
-    /// The client has published and closed.
-    Published {
-        /// The later connections of its client id wait for it.
-        holds_up: bool,
+    /// The client has published and closed, so its later connections wait for it.
+    Published,
+    /// The connection has waited for so long that the whole tier has to know of it.
+    Listed {
+        /// A broker has its CONNECT.
+        is_at_broker: bool,
     },
-    /// The later connections of its client id wait no longer.
+    /// The broker that had the CONNECT of a listed connection has failed.
+    LeftBroker,
+    /// The client's later connections wait no longer.
     StepsAside,
+    /// A broker has accepted the client, which is still connected.
+    Accepted,
 }
 
 /// The pool and the other connections, as one client sees them. No method waits.
@@ -284,8 +303,21 @@ pub trait Surroundings {
     /// Whether any client is expected back after a planned close, so that its will may be held.
     fn expects_returns(&self) -> bool;
 
-    /// Until when an earlier connection of the client's id holds it up, if one does.
-    fn earlier_connection(&mut self) -> Option<Instant>;
+    /// Takes one of the instance's places for clients that wait in an outage, unless the client has
+    /// one. Returns whether it has one now.
+    fn take_room_to_wait(&mut self) -> bool;
+
+    /// Whether clients that have waited in an outage are still in its queue.
+    fn is_releasing(&self) -> bool;
+
+    /// Whether a [`Task::Look`] may find another connection of the client.
+    fn needs_look(&self) -> bool;
+
+    /// Whether other connections of the client may be waiting for the answer to this one.
+    fn is_awaited(&self) -> bool;
+
+    /// See [`Waiter::begin_login`](crate::joining::order::Waiter::begin_login).
+    fn begin_login(&mut self) -> OrderTurn;
 
     /// See [`StopSigns::is_turn_of_stopped`](crate::joining::stops::StopSigns::is_turn_of_stopped).
     fn is_turn_of_stopped(&mut self, ticket: &mut Option<TurnTicket>, now: Instant) -> bool;

@@ -3,32 +3,36 @@
 //! [`Join::handle`] takes an [`Input`] and returns an [`Action`]. Its caller performs that, and
 //! sends [`Input::Timeout`] at [`Join::deadline`]. This file has the states and their deadlines.
 //! `search` has the steps until the client holds a slot at a broker, and `attempt` those from there.
+//! `looks` has those for the [order](super::order) of one client's connections.
 //!
 //! | state | the client waits for | at most |
 //! |---|---|---|
-//! | `Outage` | a broker to come back | until the pool's [wait](super::outage) or `join_timeout` ends |
+//! | `Outage` | a broker to come back, and then its release | until the pool's [wait](super::outage) or `join_timeout` ends; then [`WAIT_MAX`] |
 //! | `Admission` | the pool's `admission` | its `max_wait` * |
 //! | `ReleasingWill` | the end of its hold | the hold's timeout * |
-//! | `EarlierConnection` | another connection of its client id | as in [`order`](super::order) |
-//! | `Paused` | nothing but time | see [`Pause`] |
-//! | `NoCapacity` | any broker to become eligible, or to have room | [`GRACE`] |
+//! | `Looking`, `BetweenLooks` | the earlier connections of its client | see `Join::look_ends_at` |
+//! | `Passing` | the members that have those | [`ASK_TIMEOUT`](super::order::ASK_TIMEOUT) * |
+//! | `Paused` | nothing but time | see `Pause` |
+//! | `NoCapacity` | any broker to become eligible, or to have room | `GRACE` |
 //! | `Claiming` | the other members' answer | `CLAIM_WAIT` * |
 //! | `Queued` | its turn at its broker | [`WAIT_MAX`] |
-//! | `FirstProbe` | the first HTTP check of its broker | [`GRACE`] |
+//! | `FirstProbe` | the first HTTP check of its broker | `GRACE` |
 //! | `Dialing` | TCP and TLS | `connect_timeout` or `join_timeout` * |
-//! | `Upgrading` | the broker's WebSocket | see [`Milestone`] |
+//! | `Upgrading` | the broker's WebSocket | see `Milestone` |
 //! | `CheckingApi` | the broker's API | the check's timeout * |
 //! | `ReleasingWillLast` | the end of its hold | the hold's timeout * |
-//! | `LoggingIn` | the CONNACK | see [`Milestone`], and [`ClientState::patience`] |
+//! | `LoggingIn` | the CONNACK | see `Milestone`, and [`ClientState::patience`] |
 //! | `Authenticating` | the CONNACK, after AUTH packets | [`WAIT_MAX`], and [`ClientState::patience`] |
+//! | `ReadingConnack` | the CONNACK of a `tcp` client that others wait for | `join_timeout` |
 //!
 //! \* The task has that limit itself. `New`, `Picking` and `Reporting` take no time.
 //!
-//! No attempt begins after `join_timeout`, which leaves out the time in tidegate's own queues. For a
-//! client that has closed, none begins after [`LAST_ATTEMPT_AFTER`].
+//! No attempt begins after `join_timeout`, which leaves out the time in tidegate's own queues.
+//! Beside the deadline of its state, a connection has that of its [`Visibility`].
 
 mod attempt;
 mod interface;
+mod looks;
 mod search;
 #[cfg(test)]
 mod tests;
@@ -39,7 +43,7 @@ pub use interface::{
 };
 
 use super::attempts::Attempts;
-use super::client::{ClientEnd, ClientState, LAST_ATTEMPT_AFTER, LoginEnd, SearchStage};
+use super::client::{ClientEnd, ClientState, LoginEnd, SearchStage};
 use super::logins::FAILED_AFTER;
 use super::report::{FailedAttempt, FallbackReport, Progress};
 use super::stops::TurnTicket;
@@ -62,10 +66,12 @@ const SHOWN_AFTER: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug)]
 enum State {
     New,
-    Outage(WaitLimit),
+    Outage { since: Instant, until: Instant },
     Admission { since: Instant },
     ReleasingWill,
-    EarlierConnection { since: Instant, limit: WaitLimit },
+    Looking(Look),
+    BetweenLooks { look: Look, until: Instant },
+    Passing { attempt: Attempt, since: Instant },
     Paused { until: Instant, pause: Pause },
     Picking { pick: Pick, allows_last_resort: bool },
     NoCapacity { pick: Pick, next_at: Instant, until: Instant },
@@ -79,14 +85,28 @@ enum State {
     LoggingIn(Attempt, Request),
     Authenticating { attempt: Attempt, since: Instant },
     Reporting(AfterReport),
+    ReadingConnack { until: Instant },
     Over,
 }
 
-/// A wait that ends sooner for a client that has closed by then.
+/// A wait for the earlier connections of the client, which can take several questions.
 #[derive(Clone, Copy, Debug)]
-struct WaitLimit {
-    until: Instant,
-    if_closed: Instant,
+struct Look {
+    since: Instant,
+    /// `None` before the pick. The second look comes just before the CONNECT.
+    attempt: Option<Attempt>,
+}
+
+/// What the client's later connections can find of this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Visibility {
+    /// Only those at this instance find it, once it has published and closed. It is listed when it
+    /// has then waited for 250 ms, or else when it has lacked a broker for a second.
+    Unlisted,
+    /// The whole tier finds it, until a broker has left its CONNECT unanswered for `join_timeout`.
+    Listed,
+    /// Nobody waits for it any more.
+    Aside,
 }
 
 /// Why a client does nothing for a while.
@@ -94,6 +114,8 @@ struct WaitLimit {
 enum Pause {
     /// It has the turn of a broker that has just stopped: [`turn_wait`](super::stops::turn_wait).
     StoppedBroker,
+    /// A later connection of its client goes first: [`PICK_INTERVAL`].
+    LaterConnection,
     /// Its broker may be restarting: [`RETRY_PAUSE`](super::failover::RETRY_PAUSE).
     SameBroker,
     /// It has tried all brokers: [`NoBrokerStep::Pause`](super::attempts::NoBrokerStep::Pause).
@@ -112,6 +134,8 @@ struct Pick {
     since: Instant,
     last_start: Instant,
     may_claim: bool,
+    /// The client has closed, and its time behind its earlier connections is over.
+    overtakes: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -124,8 +148,10 @@ struct Broker {
 struct Attempt {
     broker: Broker,
     started: Instant,
-    /// The time of the API's check and the will's release, which is not the broker's.
+    /// The time of the API's check, the look and the will's release, which is not the broker's.
     excused: Duration,
+    /// See [`Pick::overtakes`].
+    overtakes: bool,
 }
 
 /// A request for a WebSocket, or a CONNECT, that has no answer yet.
@@ -146,7 +172,7 @@ struct Request {
 enum Milestone {
     /// After [`SHOWN_AFTER`], the pool learns of it.
     Shown,
-    /// After [`FAILED_AFTER`], jobs learn of it, and later connections of its client id go on.
+    /// After [`FAILED_AFTER`], jobs learn of it.
     Unserved,
     /// After [`SILENT_AFTER`], its broker may be silent. Only without a `connack_timeout`.
     Silent,
@@ -184,13 +210,12 @@ pub struct Join {
     state: State,
     settings: JoinSettings,
     client: ClientState,
+    visibility: Visibility,
     /// When the client's CONNECT was read.
     arrived: Instant,
     closed_at: Option<Instant>,
     /// The end of `join_timeout`. Only [`Join::postpone`] moves it.
     times_out_at: Instant,
-    /// The same for a client that has closed. It moves by the wait for `admission`.
-    times_out_if_closed: Instant,
     /// A broker may stall, and then fail. One such wait does not use up `join_timeout`.
     has_excused_stall: bool,
     attempts: Attempts,
@@ -206,11 +231,12 @@ pub struct Join {
 }
 
 impl Join {
-    /// A search that begins `now`, with [`Input::Done`]. `client` is what the search in another
-    /// pool has found out since the CONNECT `arrived`.
+    /// A search that begins `now`, with [`Input::Done`]. `client` and `visibility` are what the
+    /// search in another pool has left since the CONNECT `arrived`.
     pub fn new(
         settings: JoinSettings,
         client: ClientState,
+        visibility: Visibility,
         arrived: Instant,
         now: Instant,
     ) -> Self {
@@ -218,10 +244,10 @@ impl Join {
             state: State::New,
             settings,
             client,
+            visibility,
             arrived,
             closed_at: None,
             times_out_at: now + settings.join_timeout,
-            times_out_if_closed: arrived + LAST_ATTEMPT_AFTER,
             has_excused_stall: false,
             attempts: Attempts::new(settings.attempts_max),
             begun: 0,
@@ -235,11 +261,20 @@ impl Join {
 
     /// When [`Input::Timeout`] is due. `None`: the running task has a limit of its own.
     pub fn deadline(&self) -> Option<Instant> {
+        match (self.deadline_of_state(), self.deadline_of_visibility()) {
+            (Some(of_state), Some(of_visibility)) => Some(of_state.min(of_visibility)),
+            (of_state, of_visibility) => of_state.or(of_visibility),
+        }
+    }
+
+    fn deadline_of_state(&self) -> Option<Instant> {
         match self.state {
-            State::Outage(limit) | State::EarlierConnection { limit, .. } => {
-                Some(limit.until.min(limit.if_closed))
-            }
-            State::Paused { until, .. } | State::FirstProbe { until, .. } => Some(until),
+            State::Outage { until, .. }
+            | State::Paused { until, .. }
+            | State::FirstProbe { until, .. }
+            | State::ReadingConnack { until } => Some(until),
+            State::Looking(look) => Some(self.look_ends_at(look)),
+            State::BetweenLooks { look, until } => Some(until.min(self.look_ends_at(look))),
             State::NoCapacity { next_at, .. } => Some(next_at),
             State::Queued { since, .. } => Some(since + WAIT_MAX),
             State::Upgrading(_, request) => Some(request.deadline()),
@@ -247,6 +282,7 @@ impl Join {
             State::Authenticating { since, .. } => Some(self.or_gone(since + WAIT_MAX, since)),
             State::Admission { .. }
             | State::ReleasingWill
+            | State::Passing { .. }
             | State::Claiming(_)
             | State::Dialing(_)
             | State::CheckingApi { .. }
@@ -270,73 +306,19 @@ impl Join {
         let step = &mut Step { join: self, pool, now };
         match (step.join.state, input) {
             (State::Reporting(after), Input::Done) => step.after_report(after),
-            (State::Reporting(_) | State::Over, _) => Action::Continue,
+            (State::Reporting(_) | State::Over, _) | (State::LoggingIn(..), Input::Superseded) => {
+                Action::Continue
+            }
             (State::Authenticating { attempt, since }, _) => {
                 step.authenticating(attempt, since, input)
             }
+            (_, Input::Timeout) if step.is_visibility_due() => step.change_visibility(),
+            (State::ReadingConnack { .. }, _) => step.reading_connack(input),
+            (_, Input::Superseded) => step.break_off(Outcome::Superseded),
             (_, Input::ClientEnded(end)) => step.client_ended(end),
             (_, Input::FallbackBegan) => step.fallback_began(),
             (_, Input::Cancelled) => step.break_off(Outcome::ClientGone),
-
-            (State::New, Input::Done) => step.begin(),
-            (State::Outage(_), Input::Done) => step.outage_ended(true),
-            (State::Outage(limit), Input::Timeout) => step.outage_timed_out(limit),
-            (State::Admission { since }, Input::Done) => step.admitted(since),
-            (State::Admission { .. }, Input::NotAdmitted) => step.finish(Outcome::NotAdmitted),
-            (State::ReleasingWill, Input::Done) => step.next_attempt(),
-            (State::EarlierConnection { since, .. }, Input::Done) => {
-                step.earlier_connection_left(since)
-            }
-            (State::EarlierConnection { since, limit }, Input::Timeout) => {
-                step.earlier_connection_timed_out(since, limit)
-            }
-            (State::Paused { pause, .. }, Input::Timeout) => step.pause_ended(pause),
-            (State::Picking { pick, allows_last_resort }, Input::Picked(picked)) => {
-                step.picked_at_once(pick, picked, allows_last_resort)
-            }
-            (State::NoCapacity { pick, until, .. }, Input::Picked(picked)) => {
-                step.picked_in_grace(pick, picked, until)
-            }
-            (State::NoCapacity { pick, until, .. }, Input::Timeout) => {
-                step.await_capacity(pick, until)
-            }
-            (State::Claiming(pick) | State::Queued { pick, .. }, Input::Picked(picked)) => {
-                step.picked(pick, picked)
-            }
-            (State::Queued { .. }, Input::Timeout) => step.no_broker(PickError::Deadline),
-            (State::FirstProbe { pick, broker, .. }, Input::Done | Input::Timeout) => {
-                step.probed(pick, broker)
-            }
-
-            (State::Dialing(attempt), Input::Dialed { failure, lag }) => {
-                step.dialed(attempt, failure, lag)
-            }
-            (State::Upgrading(attempt, _), Input::Done) => step.reached(attempt),
-            (State::Upgrading(attempt, _), Input::Failed { failure, .. }) => {
-                step.upgrade_failed(attempt, failure)
-            }
-            (State::CheckingApi { attempt, since }, Input::Done) => step.api_open(attempt, since),
-            (State::CheckingApi { attempt, .. }, Input::ApiClosed) => step.api_closed(attempt),
-            (State::ReleasingWillLast { attempt, since }, Input::Done) => {
-                step.log_in(attempt.excusing(now - since))
-            }
-            (State::LoggingIn(attempt, request), Input::Answered(verdict)) => {
-                step.answered(attempt, request, verdict)
-            }
-            (State::LoggingIn(attempt, request), Input::Challenged) => {
-                step.challenged(attempt, request)
-            }
-            (State::LoggingIn(attempt, request), Input::Failed { failure, is_orderly_close }) => {
-                step.login_failed(attempt, request, failure, is_orderly_close)
-            }
-            (State::LoggingIn(_, request), Input::Timeout) if now < request.deadline() => {
-                step.break_off(Outcome::ClientGone)
-            }
-            (
-                State::Upgrading(attempt, request) | State::LoggingIn(attempt, request),
-                Input::Timeout,
-            ) => step.milestone(attempt, request),
-            _ => Action::Continue,
+            _ => step.advance(input),
         }
     }
 
@@ -348,6 +330,11 @@ impl Join {
     /// Whether the client has not closed its sending side.
     pub fn is_connected(&self) -> bool {
         self.client == ClientState::Connected
+    }
+
+    /// Whether [`Input::Superseded`] can come.
+    pub fn is_listed(&self) -> bool {
+        self.visibility == Visibility::Listed
     }
 
     /// The number of attempts so far.
@@ -415,6 +402,72 @@ struct Step<'a, P> {
     now: Instant,
 }
 
+impl<P: Surroundings> Step<'_, P> {
+    /// Takes the result of the running task, or the deadline of the state.
+    fn advance(&mut self, input: Input) -> Action {
+        match (self.join.state, input) {
+            (State::New, Input::Done) => self.begin(),
+            (State::Outage { since, .. }, Input::Done) => self.released(since),
+            (State::Outage { since, .. }, Input::Timeout) => self.outage_timed_out(since),
+            (State::Admission { since }, Input::Done) => self.admitted(since),
+            (State::Admission { .. }, Input::NotAdmitted) => self.finish(Outcome::NotAdmitted),
+            (State::ReleasingWill, Input::Done) => self.next_attempt(),
+            (State::Looking(look), Input::Looked(turn)) => self.looked(look, turn),
+            (State::Looking(look) | State::BetweenLooks { look, .. }, Input::Timeout) => {
+                self.look_again(look)
+            }
+            (State::Passing { attempt, since }, Input::Done) => self.leave_look(attempt, since),
+            (State::Paused { pause, .. }, Input::Timeout) => self.pause_ended(pause),
+            (State::Picking { pick, allows_last_resort }, Input::Picked(picked)) => {
+                self.picked_at_once(pick, picked, allows_last_resort)
+            }
+            (State::NoCapacity { pick, until, .. }, Input::Picked(picked)) => {
+                self.picked_in_grace(pick, picked, until)
+            }
+            (State::NoCapacity { pick, until, .. }, Input::Timeout) => {
+                self.await_capacity(pick, until)
+            }
+            (State::Claiming(pick) | State::Queued { pick, .. }, Input::Picked(picked)) => {
+                self.picked(pick, picked)
+            }
+            (State::Queued { .. }, Input::Timeout) => self.no_broker(PickError::Deadline),
+            (State::FirstProbe { pick, broker, .. }, Input::Done | Input::Timeout) => {
+                self.probed(pick, broker)
+            }
+
+            (State::Dialing(attempt), Input::Dialed { failure, lag }) => {
+                self.dialed(attempt, failure, lag)
+            }
+            (State::Upgrading(attempt, _), Input::Done) => self.reached(attempt),
+            (State::Upgrading(attempt, _), Input::Failed { failure, .. }) => {
+                self.upgrade_failed(attempt, failure)
+            }
+            (State::CheckingApi { attempt, since }, Input::Done) => self.api_open(attempt, since),
+            (State::CheckingApi { attempt, .. }, Input::ApiClosed) => self.api_closed(attempt),
+            (State::ReleasingWillLast { attempt, since }, Input::Done) => {
+                self.log_in(attempt.excusing(self.now - since))
+            }
+            (State::LoggingIn(attempt, request), Input::Answered(verdict)) => {
+                self.answered(attempt, request, verdict)
+            }
+            (State::LoggingIn(attempt, request), Input::Challenged) => {
+                self.challenged(attempt, request)
+            }
+            (State::LoggingIn(attempt, request), Input::Failed { failure, is_orderly_close }) => {
+                self.login_failed(attempt, request, failure, is_orderly_close)
+            }
+            (State::LoggingIn(_, request), Input::Timeout) if self.now < request.deadline() => {
+                self.break_off(Outcome::ClientGone)
+            }
+            (
+                State::Upgrading(attempt, request) | State::LoggingIn(attempt, request),
+                Input::Timeout,
+            ) => self.milestone(attempt, request),
+            _ => Action::Continue,
+        }
+    }
+}
+
 /// What can happen in any state.
 impl<P: Surroundings> Step<'_, P> {
     fn enter(&mut self, state: State, task: Task) -> Action {
@@ -430,8 +483,12 @@ impl<P: Surroundings> Step<'_, P> {
 
     fn client_ended(&mut self, end: ClientEnd) -> Action {
         let join = &mut *self.join;
+        // A `tcp` listener passes such a close on, like any of another protocol.
+        if !join.settings.is_mqtt && end.is_half_close(self.now - join.arrived) {
+            return Action::Continue;
+        }
         let (stage, waited) = match join.state {
-            State::New | State::Outage(_) | State::Admission { .. } => {
+            State::New | State::Outage { .. } | State::Admission { .. } => {
                 (SearchStage::Queued, Duration::ZERO)
             }
             State::LoggingIn(_, request) => (SearchStage::LoggingIn, self.now - request.sent_at),
@@ -448,7 +505,7 @@ impl<P: Surroundings> Step<'_, P> {
                 self.pass_on_close(attempt, request, sent)
             }
             (ClientState::Published, _) => {
-                self.pool.notify(JoinNotice::Published { holds_up: waited < FAILED_AFTER });
+                self.pool.notify(JoinNotice::Published);
                 Action::Continue
             }
             _ => Action::Continue,
@@ -457,10 +514,6 @@ impl<P: Surroundings> Step<'_, P> {
 
     fn fallback_began(&mut self) -> Action {
         match self.join.client {
-            // It may begin no other attempt, so it stays with the broker that may have its CONNECT.
-            ClientState::Published if self.now >= self.join.arrived + LAST_ATTEMPT_AFTER => {
-                Action::Continue
-            }
             ClientState::GivenUp(_) => self.break_off(Outcome::ClientGone),
             _ => self.break_off(Outcome::NoBroker(None)),
         }
@@ -470,6 +523,9 @@ impl<P: Surroundings> Step<'_, P> {
         match after {
             AfterReport::NextAttempt => self.next_attempt(),
             AfterReport::RetryAt(until) => self.pause(until, Pause::SameBroker),
+            AfterReport::Finish(Outcome::Answered) if !self.join.settings.is_mqtt => {
+                self.joined_unread()
+            }
             AfterReport::Finish(outcome) => self.finish(outcome),
             AfterReport::FinishBound(outcome) => {
                 self.conclude(outcome);
@@ -488,13 +544,19 @@ impl<P: Surroundings> Step<'_, P> {
     /// Returns what the pool's fallback has been told.
     fn conclude(&mut self, outcome: Outcome) -> Option<FallbackReport> {
         self.join.state = State::Over;
+        let is_accepted = outcome == Outcome::Answered && self.join.refusals.code.is_none();
+        if is_accepted && self.join.settings.is_mqtt {
+            self.supersede_earlier();
+        }
         let report = match outcome {
             _ if !self.join.settings.has_fallback => return None,
-            Outcome::Answered if self.join.refusals.code.is_none() => FallbackReport::Served,
+            _ if is_accepted => FallbackReport::Served,
             Outcome::Answered => FallbackReport::Denied,
             // These show neither that the pool works, nor that it fails. But a test of it is over.
             Outcome::RequestDenied(_) if self.pool.has_fallen_back() => FallbackReport::Denied,
-            Outcome::RequestDenied(_) | Outcome::NotAuthenticated => return None,
+            Outcome::RequestDenied(_) | Outcome::NotAuthenticated | Outcome::Superseded => {
+                return None;
+            }
             Outcome::ClientGone | Outcome::NotAdmitted if self.join.failed.is_empty() => {
                 return None;
             }

@@ -3,13 +3,13 @@
 
 use super::{
     Action, Broker, GRACE, JoinNotice, Outcome, PICK_INTERVAL, Pause, Pick, PickError, PickOptions,
-    Picked, ProbeState, State, Step, Surroundings, Task, WaitLimit,
+    Picked, ProbeState, State, Step, Surroundings, Task,
 };
-use crate::balance::PickRefusal;
+use crate::balance::{PickRefusal, WAIT_MAX};
 use crate::event::ConnectFailure;
 use crate::health::unserved::{self, REJECTION_DELAY, REPORT_INTERVAL, UnservedCause};
 use crate::joining::attempts::NoBrokerStep;
-use crate::joining::order::LAST_CHANCE;
+use crate::joining::client::ClientState;
 use crate::joining::report::FallbackReport;
 use crate::joining::stops::turn_wait;
 use std::time::Instant;
@@ -19,36 +19,58 @@ use std::time::Instant;
 impl<P: Surroundings> Step<'_, P> {
     pub(super) fn begin(&mut self) -> Action {
         match self.outage_wait() {
-            Some(limit) => self.await_outage_end(limit),
+            Some(until) => self.await_outage_end(until),
             None => self.await_admission(),
         }
     }
 
-    /// How long the client waits for a broker, if the pool has none and it may. In a pool with a
+    /// Until when the client waits for a broker, if the pool has none and it may. In a pool with a
     /// fallback, [`Pause::Fallback`] is that wait.
-    fn outage_wait(&self) -> Option<WaitLimit> {
-        let until = self.pool.outage().until.filter(|until| self.now < *until)?;
-        let may_wait = !self.join.settings.has_fallback
-            && self.join.attempts.may_outlast_outage(self.join.client)
-            && self.now < self.last_start();
-        let until = until.min(self.join.times_out_at);
-        may_wait.then(|| WaitLimit { until, if_closed: self.last_start_if_closed() })
+    pub(super) fn outage_wait(&mut self) -> Option<Instant> {
+        let of_pool = self.pool.outage().until?;
+        let join = &*self.join;
+        let until = match join.client {
+            ClientState::Published => join.times_out_at,
+            _ => join.times_out_at.min(of_pool),
+        };
+        let may_wait = self.now < until
+            && !join.settings.has_fallback
+            && join.attempts.may_outlast_outage(join.client);
+        (may_wait && self.pool.take_room_to_wait()).then_some(until)
     }
 
-    fn await_outage_end(&mut self, limit: WaitLimit) -> Action {
+    pub(super) fn await_outage_end(&mut self, until: Instant) -> Action {
         self.pool.notify(JoinNotice::Unserved);
-        self.enter(State::Outage(limit), Task::AwaitOutageEnd)
+        self.enter(State::Outage { since: self.now, until }, Task::AwaitOutageEnd)
     }
 
-    pub(super) fn outage_timed_out(&mut self, limit: WaitLimit) -> Action {
-        // A broker may have begun to answer meanwhile.
-        match self.rest_of(limit).or_else(|| self.outage_wait()) {
-            Some(limit) => self.stay(State::Outage(limit)),
+    pub(super) fn outage_timed_out(&mut self, since: Instant) -> Action {
+        let until = if self.pool.outage().until.is_some() {
+            // A broker may have begun to answer meanwhile, or the client may have published.
+            self.outage_wait()
+        } else {
+            self.excuse_release(since);
+            (self.now < self.join.arrived + WAIT_MAX).then(|| self.now + GRACE)
+        };
+        match until {
+            Some(until) => self.stay(State::Outage { since: self.now, until }),
             None => self.outage_ended(false),
         }
     }
 
-    pub(super) fn outage_ended(&mut self, is_over: bool) -> Action {
+    pub(super) fn released(&mut self, since: Instant) -> Action {
+        self.excuse_release(since);
+        self.outage_ended(true)
+    }
+
+    /// Once the pool has a broker, the client only waits in a queue of tidegate.
+    fn excuse_release(&mut self, since: Instant) {
+        if let Some(ended_at) = self.pool.outage().ended_at {
+            self.join.postpone(self.now - ended_at.max(since));
+        }
+    }
+
+    fn outage_ended(&mut self, is_over: bool) -> Action {
         self.join.attempts.start_over();
         self.next_round();
         if is_over || self.outlasts_stall() {
@@ -66,9 +88,7 @@ impl<P: Surroundings> Step<'_, P> {
     }
 
     pub(super) fn admitted(&mut self, since: Instant) -> Action {
-        let waited = self.now - since;
-        self.join.postpone(waited);
-        self.join.times_out_if_closed += waited;
+        self.join.postpone(self.now - since);
         self.release_will()
     }
 
@@ -79,24 +99,6 @@ impl<P: Surroundings> Step<'_, P> {
             return self.enter(State::ReleasingWill, Task::ReleaseWill);
         }
         self.next_attempt()
-    }
-
-    /// The end of the time in which the client may begin an attempt.
-    fn last_start(&self) -> Instant {
-        let usual = self.join.times_out_at;
-        if self.join.is_connected() { usual } else { usual.min(self.last_start_if_closed()) }
-    }
-
-    /// The same for a client that has closed, without regard to `join_timeout`.
-    fn last_start_if_closed(&self) -> Instant {
-        let own = self.join.times_out_if_closed;
-        self.pool.outage().closed_clients_until.map_or(own, |until| until.max(own))
-    }
-
-    /// What a connected client still waits when one that has closed would stop.
-    fn rest_of(&self, WaitLimit { until, .. }: WaitLimit) -> Option<WaitLimit> {
-        (self.join.is_connected() && self.now < until)
-            .then_some(WaitLimit { until, if_closed: until })
     }
 
     /// Whether a TCP connect has timed out, as at a broker whose listen queue is full. Its health
@@ -114,21 +116,20 @@ impl<P: Surroundings> Step<'_, P> {
 /// The way to the next attempt.
 impl<P: Surroundings> Step<'_, P> {
     pub(super) fn next_attempt(&mut self) -> Action {
-        let last_start = self.last_start();
-        if !self.join.attempts.has_next(self.join.client) || self.now >= last_start {
+        if !self.join.attempts.has_next(self.join.client) || self.now >= self.join.times_out_at {
             return self.out_of_attempts();
         }
-        if let Some(limit) = self.outage_wait() {
-            return self.await_outage_end(limit);
+        if let Some(until) = self.outage_wait() {
+            return self.await_outage_end(until);
         }
-        if let Some(until) = self.pool.earlier_connection() {
-            let last_chance = self.last_start_if_closed().checked_sub(LAST_CHANCE);
-            let limit = WaitLimit { until, if_closed: last_chance.unwrap_or(self.now) };
-            if self.now < limit.if_closed || self.join.is_connected() {
-                let state = State::EarlierConnection { since: self.now, limit };
-                return self.enter(state, Task::AwaitEarlierConnection);
-            }
+        // A client that closes during a look would miss the wait for the end of the outage.
+        if self.pool.needs_look() && self.pool.outage().until.is_none() {
+            return self.look(None);
         }
+        self.choose_broker(false)
+    }
+
+    pub(super) fn choose_broker(&mut self, overtakes: bool) -> Action {
         let join = &mut *self.join;
         let was_refused = join.attempts.was_refused();
         if join.settings.has_password && !was_refused {
@@ -138,23 +139,8 @@ impl<P: Surroundings> Step<'_, P> {
             }
         }
         join.unfit = was_refused.then(|| self.pool.unfit_for_retry(join.attempts.excluded()));
-        self.pick(Pick { since: self.now, last_start, may_claim: true })
-    }
-
-    pub(super) fn earlier_connection_timed_out(
-        &mut self,
-        since: Instant,
-        limit: WaitLimit,
-    ) -> Action {
-        match self.rest_of(limit) {
-            Some(limit) => self.stay(State::EarlierConnection { since, limit }),
-            None => self.earlier_connection_left(since),
-        }
-    }
-
-    pub(super) fn earlier_connection_left(&mut self, since: Instant) -> Action {
-        self.join.postpone(self.now - since);
-        self.next_attempt()
+        let last_start = join.times_out_at;
+        self.pick(Pick { since: self.now, last_start, may_claim: true, overtakes })
     }
 
     pub(super) fn pause(&mut self, until: Instant, pause: Pause) -> Action {
@@ -163,7 +149,7 @@ impl<P: Surroundings> Step<'_, P> {
 
     pub(super) fn pause_ended(&mut self, pause: Pause) -> Action {
         match pause {
-            Pause::StoppedBroker => {}
+            Pause::StoppedBroker | Pause::LaterConnection => {}
             Pause::SameBroker => self.pool.notify(JoinNotice::NobodyToBlame),
             Pause::NextRound => self.next_round(),
             Pause::Rejected(outcome) => return self.await_fallback(outcome, true),
@@ -262,7 +248,7 @@ impl<P: Surroundings> Step<'_, P> {
         let outlasts_stall = self.outlasts_stall();
         match self.join.attempts.record_no_broker(outlasts_stall) {
             NoBrokerStep::Pause(pause) if self.outage_wait().is_none() => {
-                self.pause(self.last_start().min(self.now + pause), Pause::NextRound)
+                self.pause(self.join.times_out_at.min(self.now + pause), Pause::NextRound)
             }
             NoBrokerStep::AskAgain | NoBrokerStep::Pause(_) => self.next_attempt(),
             NoBrokerStep::GiveUp => {
@@ -274,8 +260,8 @@ impl<P: Surroundings> Step<'_, P> {
 
     fn out_of_attempts(&mut self) -> Action {
         let outcome = self.refusal();
-        if let Some(limit) = self.outage_wait() {
-            self.await_outage_end(limit)
+        if let Some(until) = self.outage_wait() {
+            self.await_outage_end(until)
         } else if outcome == Outcome::ClientGone || !self.join.settings.has_fallback {
             self.finish(outcome)
         } else if unserved::is_rejected(self.failures()) || self.join.attempts.is_over() {
@@ -290,7 +276,7 @@ impl<P: Surroundings> Step<'_, P> {
         let (cause, is_connected) = (UnservedCause::of(self.failures()), self.join.is_connected());
         self.pool.notify(JoinNotice::Fallback(FallbackReport::Unserved { cause, is_connected }));
         let has_hope = !is_rejected || self.pool.expects_fallback();
-        if has_hope && self.is_waiting() && self.now < self.last_start() {
+        if has_hope && self.is_waiting() && self.now < self.join.times_out_at {
             return self.pause(self.now + REPORT_INTERVAL, Pause::Fallback);
         }
         self.finish(outcome)

@@ -1,5 +1,6 @@
 //! Plays a [`Join`] against a pool that only remembers, and checks its invariants at each step.
 
+mod order;
 mod sequences;
 mod stories;
 
@@ -9,6 +10,7 @@ use crate::event::ConnectFailure;
 use crate::fixtures::{endpoint, start};
 use crate::joining::client::SentAhead;
 use crate::joining::failover::Destination;
+use crate::joining::order::OrderTurn;
 use crate::joining::outage::OutageWait;
 use crate::joining::report::{AttemptFault, AttemptReport, AttemptResult};
 
@@ -55,8 +57,10 @@ const fn ms(count: u64) -> Duration {
 struct FakePool {
     outage: OutageWait,
     expects_returns: bool,
-    /// It is found once.
-    earlier_connection: Option<Instant>,
+    has_room: bool,
+    has_other_connections: bool,
+    /// What later connections have ordered.
+    own_turn: OrderTurn,
     has_stopped_broker: bool,
     probe: ProbeState,
     has_alternative: bool,
@@ -82,8 +86,20 @@ impl Surroundings for FakePool {
     fn expects_returns(&self) -> bool {
         self.expects_returns
     }
-    fn earlier_connection(&mut self) -> Option<Instant> {
-        self.earlier_connection.take()
+    fn take_room_to_wait(&mut self) -> bool {
+        self.has_room
+    }
+    fn is_releasing(&self) -> bool {
+        false
+    }
+    fn needs_look(&self) -> bool {
+        self.has_other_connections
+    }
+    fn is_awaited(&self) -> bool {
+        self.has_other_connections
+    }
+    fn begin_login(&mut self) -> OrderTurn {
+        self.own_turn
     }
     fn is_turn_of_stopped(&mut self, _: &mut Option<TurnTicket>, _: Instant) -> bool {
         self.has_stopped_broker
@@ -160,7 +176,9 @@ impl Play {
         let mut pool = FakePool {
             outage: OutageWait::default(),
             expects_returns: false,
-            earlier_connection: None,
+            has_room: true,
+            has_other_connections: false,
+            own_turn: OrderTurn::Free,
             has_stopped_broker: false,
             probe: ProbeState::Usable,
             has_alternative: true,
@@ -171,7 +189,7 @@ impl Play {
         };
         change(&mut pool, now);
         let mut play = Self {
-            join: Join::new(settings, ClientState::Connected, now, now),
+            join: Join::new(settings, ClientState::Connected, Visibility::Unlisted, now, now),
             pool,
             now,
             action: Action::Continue,
@@ -194,6 +212,13 @@ impl Play {
 
     fn task(&self) -> Option<Task> {
         if let Action::Begin(task) = self.action { Some(task) } else { None }
+    }
+
+    fn is_looking(&self) -> bool {
+        matches!(
+            self.join.state,
+            State::Looking(_) | State::BetweenLooks { .. } | State::Passing { .. }
+        )
     }
 
     fn outcome(&self) -> Option<Outcome> {
@@ -237,15 +262,18 @@ impl Play {
             Action::Continue => return,
             Action::Begin(Task::Dial { .. }) => return self.pass(Held::Slot, Held::Attempt),
             Action::Begin(Task::AwaitProbe(_)) => &[Held::Slot],
-            Action::Begin(Task::ReleaseWill) => &[Held::Nothing, Held::Attempt],
+            Action::Begin(Task::ReleaseWill | Task::Look) => &[Held::Nothing, Held::Attempt],
+            Action::Begin(Task::Sleep) if self.is_looking() => &[Held::Nothing, Held::Attempt],
             Action::Begin(
                 Task::Authenticate { .. }
                 | Task::Upgrade(_)
                 | Task::CheckApi(_)
+                | Task::Pass
                 | Task::LogIn { .. }
                 | Task::PassOnClose(..),
             ) => &[Held::Attempt],
-            Action::Finish(Outcome::Answered | Outcome::BackToFallback) => &[Held::Answer],
+            Action::Begin(Task::ReadConnack)
+            | Action::Finish(Outcome::Answered | Outcome::BackToFallback) => &[Held::Answer],
             // Both give up a slot whose broker has not been dialled.
             Action::Pick(_) | Action::Finish(_) if self.held == Held::Slot => {
                 return self.pass(Held::Slot, Held::Nothing);
@@ -276,9 +304,13 @@ impl Play {
             None | Some(Task::AwaitCapacity(_) | Task::AwaitPick) => self.slot(),
             Some(Task::Sleep) => Input::Timeout,
             Some(Task::Dial { .. }) => DIALED,
-            Some(Task::LogIn { .. } | Task::PassOnClose(..) | Task::Authenticate { .. }) => {
-                ACCEPTED
-            }
+            Some(Task::Look) => Input::Looked(OrderTurn::Free),
+            Some(
+                Task::LogIn { .. }
+                | Task::PassOnClose(..)
+                | Task::Authenticate { .. }
+                | Task::ReadConnack,
+            ) => ACCEPTED,
             Some(_) => Input::Done,
         }
     }

@@ -41,6 +41,13 @@ impl Sequence {
                 return [play.slot(), queued, NO_ENDPOINT].into_iter().chain(claimed).collect();
             }
             Action::Begin(Task::Sleep) => vec![],
+            Action::Begin(Task::Look) => {
+                [OrderTurn::Free, OrderTurn::AfterEarlier, OrderTurn::AfterLater]
+                    .map(Input::Looked)
+                    .into()
+            }
+            Action::Begin(Task::ReadConnack) => vec![ACCEPTED, Input::Done],
+            Action::Begin(Task::LogIn { .. }) if !play.join.settings.is_mqtt => vec![ACCEPTED],
             Action::Begin(Task::AwaitAdmission) => vec![Input::Done, Input::NotAdmitted],
             Action::Begin(Task::AwaitCapacity(_)) => vec![play.slot(), NO_ENDPOINT],
             Action::Begin(Task::AwaitPick) => vec![play.slot(), Input::Picked(Picked::Outdated)],
@@ -66,6 +73,9 @@ impl Sequence {
         };
         inputs.push(Input::Cancelled);
         inputs.extend(play.join.deadline().map(|_| Input::Timeout));
+        if play.join.is_listed() && play.pool.has_other_connections {
+            inputs.push(Input::Superseded);
+        }
         if play.join.is_connected() {
             inputs.extend(CLIENT_ENDS);
         }
@@ -85,20 +95,22 @@ impl Sequence {
 
     fn step(&mut self, input: Input) {
         let (before, play) = (self.play.now, &mut self.play);
-        let task = play.task();
-        if play.join.deadline().is_none() && task.is_some() {
+        let (task, is_looking) = (play.task(), play.is_looking());
+        if play.join.deadline_of_state().is_none() && task.is_some() {
             let is_timeout = input == dialed(Some(ConnectFailure::DialTimeout));
             play.now += if is_timeout { CONNECT_TIMEOUT } else { OTHER_TIMEOUT / 10 };
         }
         play.input(input);
-        if let Some(
-            Task::AwaitAdmission
-            | Task::AwaitEarlierConnection
-            | Task::AwaitCapacity(_)
-            | Task::AwaitPick
-            | Task::AwaitProbe(_),
-        ) = task
-        {
+        let is_queued = matches!(
+            task,
+            Some(
+                Task::AwaitAdmission
+                    | Task::AwaitCapacity(_)
+                    | Task::AwaitPick
+                    | Task::AwaitProbe(_)
+            )
+        );
+        if is_queued || is_looking {
             self.queued += play.now - before;
         }
         self.check_time();
@@ -183,7 +195,7 @@ fn explore(settings: JoinSettings, change: impl FnOnce(&mut FakePool, Instant)) 
     let starts = [play.clone(), play.until_dial().clone(), play.until_login().clone()];
     for play in starts {
         let count = Sequence { play, queued: Duration::ZERO }.explore(INPUTS_MAX);
-        assert!(count > 100, "{count}");
+        assert!(count > if settings.is_mqtt { 100 } else { 20 }, "{count}");
     }
 }
 
@@ -196,7 +208,6 @@ fn with_the_defaults() {
 fn with_every_wait_on_the_way() {
     explore(DEFAULTS, |pool, now| {
         pool.outage.until = Some(now + ms(12_000));
-        pool.earlier_connection = Some(now + ms(10_000));
         pool.probe = ProbeState::DueBy(now + ms(5000));
         (pool.expects_returns, pool.has_stopped_broker) = (true, true);
     });
@@ -221,4 +232,15 @@ fn with_a_backup() {
 fn with_a_connack_timeout_and_no_other_broker() {
     let settings = JoinSettings { connack_timeout: Some(ms(5000)), ..DEFAULTS };
     explore(settings, |pool, _| pool.has_alternative = false);
+}
+
+#[test]
+fn with_other_connections_of_the_client() {
+    explore(DEFAULTS, |pool, _| pool.has_other_connections = true);
+}
+
+#[test]
+fn on_a_tcp_listener_with_other_connections_of_the_client() {
+    let settings = JoinSettings { is_mqtt: false, ..DEFAULTS };
+    explore(settings, |pool, _| pool.has_other_connections = true);
 }

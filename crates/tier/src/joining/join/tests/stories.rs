@@ -3,7 +3,7 @@
 use super::*;
 use crate::joining::report::Abandoned;
 
-fn wait_for_end(play: &mut Play) -> (Outcome, u128) {
+pub(super) fn wait_for_end(play: &mut Play) -> (Outcome, u128) {
     while play.outcome().is_none() {
         let is_pick = matches!(play.action, Action::Pick(_));
         play.input(if is_pick { NO_ENDPOINT } else { Input::Timeout });
@@ -50,7 +50,7 @@ fn a_client_waits_up_to_a_second_for_a_first_probe_that_is_not_overdue() {
             Play::new(DEFAULTS, |pool, now| pool.probe = ProbeState::DueBy(now + ms(due_ms)));
         let slot = play.input(Input::Done).slot();
         play.input(slot);
-        if play.join.deadline().is_some() {
+        if play.join.deadline_of_state().is_some() {
             play.input(Input::Timeout);
         }
         assert!(matches!(play.task(), Some(Task::Dial { .. })));
@@ -66,15 +66,44 @@ fn a_broker_whose_first_probe_fails_gets_no_client() {
 }
 
 #[test]
-fn a_sensor_waits_8_s_in_an_outage_and_a_connected_client_as_long_as_the_pool_says() {
+fn a_sensor_waits_its_join_timeout_in_an_outage_and_a_connected_client_as_long_as_the_pool_says() {
     let play = Play::new(DEFAULTS, |pool, now| pool.outage.until = Some(now + ms(12_000)));
     let no_broker = Outcome::NoBroker(Some(PickError::NoEndpoint));
     assert_eq!(wait_for_end(&mut play.clone()), (no_broker, 12_000));
-    assert_eq!(wait_for_end(play.clone().input(closed(SentAhead::Publish))), (no_broker, 8000));
+    assert_eq!(wait_for_end(play.clone().input(closed(SentAhead::Publish))), (no_broker, 20_000));
     assert_eq!(
         wait_for_end(play.clone().input(closed(SentAhead::Nothing))),
         (Outcome::ClientGone, 0)
     );
+}
+
+#[test]
+fn in_an_old_outage_only_a_sensor_waits_and_only_if_the_instance_has_room() {
+    for (sent, has_room, expected_ms) in [
+        (None, true, 1000),
+        (Some(SentAhead::Publish), true, 20_000),
+        (Some(SentAhead::Publish), false, 1000),
+    ] {
+        let mut play = Play::new(DEFAULTS, |pool, now| {
+            pool.outage.until = Some(now);
+            pool.has_room = has_room;
+        });
+        play.input(Input::Done).input(NO_ENDPOINT);
+        if let Some(sent) = sent {
+            play.input(closed(sent));
+        }
+        assert_eq!(wait_for_end(&mut play).1, expected_ms);
+    }
+}
+
+#[test]
+fn the_wait_for_the_release_after_an_outage_costs_no_join_timeout() {
+    let mut play = Play::new(DEFAULTS, |pool, now| pool.outage.until = Some(now + ms(12_000)));
+    play.after(ms(11_000));
+    play.pool.outage = OutageWait { until: None, ended_at: Some(play.now) };
+    play.after(ms(30_500)).until_dial();
+    let Some(Task::Dial { by, .. }) = play.task() else { panic!("{play:#?}") };
+    assert_eq!(by - play.now, ms(9000));
 }
 
 #[test]
@@ -119,10 +148,7 @@ fn a_connect_stays_five_minutes_at_a_broker_that_hangs_and_its_will_is_then_canc
     assert_eq!(wait_for_end(&mut play).1, 300_000);
     let [unanswered, overdue] =
         [Progress::Unanswered(sent_at), Progress::Overdue].map(JoinNotice::Attempt);
-    assert_eq!(
-        play.pool.notices,
-        [unanswered, JoinNotice::Unserved, JoinNotice::StepsAside, overdue]
-    );
+    assert_eq!(play.pool.notices, [unanswered, JoinNotice::Unserved, overdue]);
     assert_eq!((play.reports.len(), play.leave.unwrap().end), (1, LoginEnd::Disconnect));
 }
 
