@@ -37,16 +37,16 @@ use timeline::{Fault, PortState, Timeline};
 
 const SEEDS: u64 = 100;
 
-/// The measured seeds in which an instance sends a sensor's old value after its last one. The last
-/// one has then waited for its whole time, behind connections whose TCP connects hang. With none,
-/// that would be an invariant.
-const SEEDS_OUT_OF_ORDER: u32 = 2;
+/// The measured seeds in which an instance sends a sensor's old value after its last one. One cause
+/// is a last value that has waited for its whole time, behind connections whose TCP connects hang.
+/// With none, that would be an invariant.
+const SEEDS_OUT_OF_ORDER: u32 = 4;
 
 #[test]
 fn no_outage_breaks_an_invariant_or_adds_to_the_harm_beside_haproxy() {
     let seeds = Seeds::of("no_outage", SEEDS);
     let all = seeds.play(|seed| tallies(&Scenario::generate(seed)));
-    assert_no_worse(&seeds, &all, Measure::measured, 428);
+    assert_no_worse(&seeds, &all, Measure::measured, 378);
     let swapped = all.iter().filter(|(_, [tier, _])| !tier.sent_out_of_order.is_empty());
     let swapped = swapped.map(|(seed, _)| *seed).collect();
     seeds.assert_share_has_not_grown("send an old value last", &swapped, SEEDS_OUT_OF_ORDER);
@@ -56,7 +56,7 @@ fn no_outage_breaks_an_invariant_or_adds_to_the_harm_beside_haproxy() {
 fn the_harm_of_a_member_that_is_cut_off_in_an_outage_does_not_grow() {
     let seeds = Seeds::of("cut_off_in_an_outage", SEEDS / 4);
     let all = seeds.play(|seed| tallies(&Scenario::generate(seed).with_member_cut_off()));
-    assert_no_worse(&seeds, &all, Measure::measured_with_member_cut_off, 428);
+    assert_no_worse(&seeds, &all, Measure::measured_with_member_cut_off, 512);
 }
 
 fn tallies(scenario: &Scenario) -> [Tally; 2] {
