@@ -8,10 +8,11 @@ use tidegate_api::clients::ClientsView;
 use tidegate_api::closing::{ClosingMemberView, ClosingView};
 use tidegate_api::history::{HistoryQuery, HistoryView};
 use tidegate_api::listeners::ListenerView;
-use tidegate_api::member_reply::{BanCountReply, FilesReply};
+use tidegate_api::member_reply::{BanCountReply, FilesReply, NameBanCountReply};
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::PendingResponses;
 use tidegate_api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
+use tidegate_api::name_bans::{NameBanError, NameBanOrder, NameBanView};
 use tidegate_api::orders::{OverrideError, ReloadOrder};
 use tidegate_api::views::{
     DrainView, MembersView, PoolView, ReadinessView, ReloadView, StatusView,
@@ -21,6 +22,7 @@ use tidegate_runtime::log::journal::Event;
 use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::closing::level_plan::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::orders::name_bans::BannedName;
 use tidegate_tier::orders::resolve::{HostDecision, OrderRequest};
 use tidegate_tier::problems::facts::MemberFacts;
 use tidegate_wire::network::Network;
@@ -67,6 +69,12 @@ pub trait AdminBackend: Send + Sync + 'static {
 
     /// Bans addresses, or lifts a ban.
     fn ban(&self, order: &BanOrder) -> Result<BanChange, BanError>;
+
+    /// Active bans by name of the tier.
+    fn name_bans(&self) -> Vec<NameBanView>;
+
+    /// Bans a name, or lifts its ban.
+    fn ban_name(&self, order: &NameBanOrder) -> Result<(), NameBanError>;
 
     /// Reports whether an order was saved. Call it before the order is applied, and await the
     /// result afterwards.
@@ -138,6 +146,10 @@ pub trait WalkingBackend: AdminBackend {
     /// The number of this instance's connections that a ban of these addresses would close, and
     /// where it would not apply.
     fn count_banned(&self, network: Network) -> BanCountReply;
+
+    /// The number of this instance's connections that a ban of this name would close, and who could
+    /// get past it.
+    fn count_name_banned(&self, name: &BannedName) -> NameBanCountReply;
 
     /// Reads the byte counters of all connections, unless a recent reading will do. Returns how
     /// long to wait before [`Self::clients`] can sort by current rates.

@@ -4,6 +4,7 @@ use super::authorization::{self, ForeignHeader, Grant};
 use super::backend::{AdminBackend, WalkingBackend};
 use super::body::{EventStream, ReplyBody};
 use super::closing::closing_of_tier;
+use super::name_bans::ban_name;
 use super::orders::{ban, order};
 use super::page::{PAGE, POLICY};
 use super::peer_user::PeerUser;
@@ -177,7 +178,10 @@ pub(super) async fn respond(
         Route::History => history(backend, request).await,
         Route::Closing => closing(backend, request.uri.query().unwrap_or("")).await,
         Route::Drains => json(StatusCode::OK, &json!(DrainsView { drains: backend.drains() })),
-        Route::Bans => json(StatusCode::OK, &json!(BansView { bans: backend.bans() })),
+        Route::Bans => json(
+            StatusCode::OK,
+            &json!(BansView { bans: backend.bans(), names: backend.name_bans() }),
+        ),
         Route::Ban => match bans::parse(request.uri.query().unwrap_or("")) {
             Ok(order) => ban(api, &order, peer).await,
             Err(part) => {
@@ -192,6 +196,8 @@ pub(super) async fn respond(
             }
             Err(error) => failure(StatusCode::BAD_REQUEST, &InvalidNetwork::to_string(&error), &[]),
         },
+        Route::BanName => ban_name(api, request.uri.query().unwrap_or(""), true, peer).await,
+        Route::UnbanName => ban_name(api, request.uri.query().unwrap_or(""), false, peer).await,
         Route::Override { address, command } => {
             order(backend, request, peer, &address, command).await
         }

@@ -105,6 +105,9 @@ pub(super) fn respond_to_member(
         MemberRequest::CountBanned(network) => {
             Some(json!(backend.count_banned(network)).to_string())
         }
+        MemberRequest::CountNameBanned(name) => {
+            Some(json!(backend.count_name_banned(&name)).to_string())
+        }
         MemberRequest::Empty { endpoint, pool, rate } => {
             closes(backend.empty(endpoint, pool.as_deref(), rate))
         }

@@ -2,8 +2,9 @@
 //! while the data path is saturated.
 //!
 //! Reading order:
-//! - requests: `authorization` with `peer_user`, `handlers`, `orders`, `reconnects`, `reloads`,
-//!   `page`, and `members` for those of other members. Their types are in [`tidegate_api`].
+//! - requests: `authorization` with `peer_user`, `handlers`, `orders`, `name_bans`, `reconnects`,
+//!   `reloads`, `page`, and `members` for those of other members. Their types are in
+//!   [`tidegate_api`].
 //! - their data: `backend` is the interface, `instance` implements it, `walker` runs what visits
 //!   all connections, `history` keeps the plots, `problem_log` writes problems to the log
 //! - the server: `server`, `connection`, `transport`, `deadline`, and `eviction` with
@@ -24,6 +25,7 @@ mod handlers;
 pub(crate) mod history;
 pub(crate) mod instance;
 pub(crate) mod members;
+mod name_bans;
 mod orders;
 mod page;
 mod peer_user;

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tidegate_api::bans::{BanChange, BanError, BanOrder, BanView, BannedView};
+use tidegate_api::bans::{BanChange, BanError, BanOrder, BannedView};
 use tidegate_api::member_reply::BanCountReply;
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::MemberResponse;
@@ -69,7 +69,9 @@ pub(super) async fn ban(api: &AdminApi, order: &BanOrder, peer: SocketAddr) -> A
         let own = api.order(move |backend| backend.count_banned(network)).await;
         let others = others.await;
         warnings = exemption_warnings(backend.name(), own.exempt_on, &others);
-        warnings.extend(shortening_warning(order, &backend.bans()));
+        let cidr = network.to_string();
+        let former = backend.bans().into_iter().find(|ban| ban.cidr == cidr && !ban.automatic);
+        warnings.extend(former.and_then(|former| shortening_warning(*lasts, former.left_s)));
         let others = Box::pin(ready(others));
         counts = Some(sum_counts(backend.name(), own.connections, vec![others]).await);
     }
@@ -113,12 +115,13 @@ pub(super) async fn ban(api: &AdminApi, order: &BanOrder, peer: SocketAddr) -> A
     )
 }
 
-/// A new ban replaces an operator's ban of the same addresses, also one that would last longer.
-fn shortening_warning(order: &BanOrder, bans: &[BanView]) -> Option<String> {
-    let lasts = order.lasts?;
-    let cidr = order.network.to_string();
-    let former = bans.iter().find(|ban| ban.cidr == cidr && !ban.automatic)?;
-    let length = match former.left_s.map(Duration::from_secs) {
+/// A new ban replaces an operator's ban of the same clients, also one that would last longer.
+pub(super) fn shortening_warning(
+    lasts: Option<Duration>,
+    former_left_s: Option<u64>,
+) -> Option<String> {
+    let lasts = lasts?;
+    let length = match former_left_s.map(Duration::from_secs) {
         None => "no end".to_owned(),
         Some(left) if left > lasts => format!("{} left", format_duration(left)),
         Some(_) => return None,

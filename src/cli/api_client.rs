@@ -21,6 +21,7 @@ use tidegate_api::clients::{ClientsView, client_path};
 use tidegate_api::closing::ClosingView;
 use tidegate_api::events::EventsView;
 use tidegate_api::name::{InstanceLevelView, NameView};
+use tidegate_api::name_bans::NameBanResultView;
 use tidegate_api::orders::{KickView, LogView, OrderView};
 use tidegate_api::problems::ProblemsView;
 use tidegate_api::route::{FORCE, NO_SUCH_PATH};
@@ -30,6 +31,7 @@ use tidegate_api::views::{
 };
 use tidegate_runtime::secret::Secret;
 use tidegate_runtime::units::format_duration;
+use tidegate_tier::orders::name_bans::BannedName;
 use tidegate_tier::orders::resolve::OrderRequest;
 use tidegate_wire::network::Network;
 
@@ -334,6 +336,27 @@ impl Client {
     pub fn unban(&self, network: Network) -> Requested<BannedView> {
         let cidr = network.to_string();
         self.request(Method::DELETE, &format!("/api/v1/bans/{}", encoded(&cidr)))
+    }
+
+    /// `POST /api/v1/banned-names`
+    pub fn ban_name(
+        &self,
+        name: &BannedName,
+        lasts: Option<Duration>,
+        reason: &str,
+    ) -> Requested<NameBanResultView> {
+        let query = [
+            (name.field().label(), Some(name.text().to_owned())),
+            ("for", lasts.map(format_duration)),
+            ("reason", Some(reason.to_owned()).filter(|reason| !reason.is_empty())),
+        ];
+        self.request(Method::POST, &target("/api/v1/banned-names", query))
+    }
+
+    /// `DELETE /api/v1/banned-names`
+    pub fn unban_name(&self, name: &BannedName) -> Requested<NameBanResultView> {
+        let query = [(name.field().label(), Some(name.text().to_owned()))];
+        self.request(Method::DELETE, &target("/api/v1/banned-names", query))
     }
 
     /// Applies or revokes an override of an endpoint, in one pool or in all that have it.

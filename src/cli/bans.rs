@@ -1,23 +1,55 @@
-//! The commands that ban client addresses on the whole tier: `ban`, `unban`, `bans`.
+//! The commands that ban clients on the whole tier, by address or by name: `ban`, `unban`, `bans`.
 
 use super::absent::require_delivery;
 use super::api_client::Client;
 use super::argument::{ArgumentError, span_of};
 use super::closing_notes::require_lists;
 use super::old_processes;
-use super::output::{ban_lines, bans_table};
+use super::output::{ban_lines, bans_table, listed, name_ban_lines};
 use super::remote::{AdminArgs, ViewArgs};
+use anyhow::ensure;
 use clap::Args;
 use std::time::Duration;
 use tidegate_tier::orders::REASON_BYTES_MAX;
+use tidegate_tier::orders::name_bans::{BannedField, BannedName};
 use tidegate_wire::network::Network;
 
-/// Which addresses, for how long and why.
+/// Which clients.
 #[derive(Debug, Args)]
-pub(super) struct BanArgs {
+#[group(required = true, multiple = false)]
+struct BanTargetArgs {
     /// An address, or a range such as 203.0.113.0/24
     #[arg(value_name = "CIDR")]
-    network: Network,
+    network: Option<Network>,
+    /// The common name of a verified client certificate, up to 128 bytes
+    #[arg(long, value_name = "NAME", value_parser = |text: &str| BannedName::new(BannedField::CommonName, text))]
+    cn: Option<BannedName>,
+    /// A client id, up to 256 bytes
+    #[arg(long, value_name = "CLIENT_ID", value_parser = |text: &str| BannedName::new(BannedField::ClientId, text))]
+    id: Option<BannedName>,
+    /// A user name, up to 128 bytes
+    #[arg(long, value_name = "NAME", value_parser = |text: &str| BannedName::new(BannedField::Username, text))]
+    username: Option<BannedName>,
+}
+
+enum BanTarget<'a> {
+    Network(Network),
+    Name(&'a BannedName),
+}
+
+impl BanTargetArgs {
+    fn target(&self) -> BanTarget<'_> {
+        let name = [&self.cn, &self.id, &self.username].into_iter().find_map(Option::as_ref);
+        let target = self.network.map(BanTarget::Network).or_else(|| name.map(BanTarget::Name));
+        target.expect("clap requires one of them")
+    }
+}
+
+/// Which clients, for how long and why.
+#[derive(Debug, Args)]
+pub(super) struct BanArgs {
+    #[command(flatten)]
+    whom: BanTargetArgs,
     /// Length of the ban, such as 10m, 2h or 1d [default: until `tidegate unban`]
     #[arg(long = "for", value_name = "DURATION", value_parser = span_of)]
     lasts: Option<Duration>,
@@ -28,12 +60,11 @@ pub(super) struct BanArgs {
     admin: AdminArgs,
 }
 
-/// Which addresses.
+/// Which ban.
 #[derive(Debug, Args)]
 pub(super) struct UnbanArgs {
-    /// Address or range, as shown by `tidegate bans`
-    #[arg(value_name = "CIDR")]
-    network: Network,
+    #[command(flatten)]
+    whom: BanTargetArgs,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -49,17 +80,43 @@ pub(super) fn ban(args: &BanArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
     let reason = args.reason.as_deref().unwrap_or("");
     let client = admin.client()?;
-    let response = client.ban(args.network, args.lasts, reason)?;
-    admin.show(&response, ban_lines)?;
-    require_delivery(&client)?;
-    old_processes::require_reached(&client, &[])?;
-    require_lists(&response.view()?.unusable_files)
+    match args.whom.target() {
+        BanTarget::Network(network) => {
+            let response = client.ban(network, args.lasts, reason)?;
+            admin.show(&response, ban_lines)?;
+            require_delivery(&client)?;
+            old_processes::require_reached(&client, &[])?;
+            require_lists(&response.view()?.unusable_files)
+        }
+        BanTarget::Name(name) => {
+            let response = client.ban_name(name, args.lasts, reason)?;
+            admin.show(&response, name_ban_lines)?;
+            let result = response.view()?;
+            require_enforced(&result.too_old)?;
+            require_delivery(&client)?;
+            old_processes::require_reached(&client, &result.members)
+        }
+    }
+}
+
+/// A script would otherwise take a device for locked out that only has to try another instance.
+fn require_enforced(too_old: &[String]) -> anyhow::Result<()> {
+    ensure!(
+        too_old.is_empty(),
+        "the release of {} is too old for bans by name, and still serves that client; the ban is stored, and in force on the others; \
+         upgrade each such instance, and end each such old process with SIGTERM (docs/operations.md#old-processes)",
+        listed(too_old)
+    );
+    Ok(())
 }
 
 pub(super) fn unban(args: &UnbanArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
     let client = admin.client()?;
-    admin.show(&client.unban(args.network)?, ban_lines)?;
+    match args.whom.target() {
+        BanTarget::Network(network) => admin.show(&client.unban(network)?, ban_lines)?,
+        BanTarget::Name(name) => admin.show(&client.unban_name(name)?, name_ban_lines)?,
+    }
     require_delivery(&client)
 }
 

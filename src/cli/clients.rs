@@ -6,7 +6,7 @@ use super::argument::{ArgumentError, span_of, start_of};
 use super::closing_notes::{require_lists, warn_of_rate};
 use super::output::{
     PrintedEvents, busiest_table, certificate_hint, client_reports, clients_table, event_lines,
-    kick_lines, member_notes, memory_notes,
+    kick_lines, member_notes, memory_notes, name_ban_note,
 };
 use super::remote::{AdminArgs, WideArgs};
 use super::{old_processes, print_line, try_print_line};
@@ -219,13 +219,16 @@ pub(super) fn clients(args: &ClientsArgs, global: &AdminArgs) -> anyhow::Result<
 
 pub(super) fn why(args: &WhyArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
-    let response = admin.client()?.client(&args.client, args.id)?;
+    let api = admin.client()?;
+    let response = api.client(&args.client, args.id)?;
     let found = response.view()?;
     if found.clients.is_empty() && found.refused.is_empty() {
         let (client, member_notes) = (&args.client, member_notes(&found.members));
         let memory_notes = memory_notes(&found.memory);
+        let bans = api.bans().and_then(|bans| bans.view()).unwrap_or_default();
+        let ban_note = name_ban_note(&bans, client);
         let message = format!(
-            "no client {client} is connected, and none was among the last that disconnected; a client that is banned or fails at TLS sends no id, so ask for its IP address or its certificate's common name; otherwise write the whole client id, with --id if it looks like an address; `tidegate clients --user NAME` finds user names\n{memory_notes}{member_notes}"
+            "no client {client} is connected, and none was among the last that disconnected; a client whose address is banned or that fails at TLS sends no id, so ask for its IP address or its certificate's common name; otherwise write the whole client id, with --id if it looks like an address; `tidegate clients --user NAME` finds user names\n{ban_note}{memory_notes}{member_notes}"
         );
         bail!("{}", message.trim_end())
     }

@@ -142,7 +142,7 @@ enum RemoteCommand {
     Max(orders::SetArgs<CONNECTIONS_MAX>),
     /// Show the brokers' runtime overrides: drains, weights and limits
     Drains(remote::ViewArgs),
-    /// Refuse clients from an address or range, and close their connections
+    /// Refuse clients by address or by name, and close their connections
     Ban(bans::BanArgs),
     /// Lift a ban
     Unban(bans::UnbanArgs),

@@ -3,6 +3,7 @@
 
 use super::active_config::ConfigReceiver;
 use super::listeners::{ActiveListener, ActiveListeners};
+use super::name_bans;
 use super::tier::Tier;
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -16,6 +17,7 @@ use tidegate_runtime::log::limiter::{LimitedEvent, LogLimiter};
 use tidegate_runtime::orders::Orders;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::admission::violations::BanVerdict;
+use tidegate_tier::orders::name_bans::NameBanSet;
 use tidegate_tier::orders::{BANS_MAX, Ban, OrderEntry, OrderLimitError, OrderSubject, revoked};
 use tidegate_wire::network::{Network, NetworkBounds};
 use tokio::time::Instant;
@@ -50,8 +52,14 @@ pub(crate) struct Bans {
     pub(crate) worker_slots: Arc<[WorkerSlot]>,
     pub(crate) tier: Tier,
     pub(crate) active_config: ConfigReceiver,
-    /// Closes the connections of the addresses that operators have banned.
-    pub(crate) close_banned: Arc<dyn Fn(Arc<AddressSet>) + Send + Sync>,
+    /// Closes the connections of the clients that operators have banned.
+    pub(crate) close_banned: Arc<dyn Fn(BannedClients) + Send + Sync>,
+}
+
+/// All of the operators' bans of one sort.
+pub(crate) enum BannedClients {
+    Addresses(Arc<AddressSet>),
+    Names(Arc<NameBanSet>),
 }
 
 /// The networks that this instance has banned lately.
@@ -73,8 +81,11 @@ impl Bans {
     /// when this returns.
     pub(crate) fn start(self, tasks: &Tasks) {
         self.enforce(&self.tier.orders.now().bans, &[]);
+        name_bans::enforce(&self.tier.orders.now().name_bans, &self.worker_slots);
         tasks.spawn(async move {
-            tokio::join!(self.follow(), self.ban_violators());
+            let close = |names| (self.close_banned)(BannedClients::Names(names));
+            let follow_names = name_bans::follow(&self.tier.orders, &self.worker_slots, close);
+            tokio::join!(self.follow(), follow_names, self.ban_violators());
         });
     }
 
@@ -244,7 +255,7 @@ impl Bans {
         }
         // A repeated ban differs in its stamp, and closes what it has counted like the first one.
         if by_operators(bans).ne(by_operators(known)) {
-            (self.close_banned)(self.banned.by_operators());
+            (self.close_banned)(BannedClients::Addresses(self.banned.by_operators()));
         }
     }
 

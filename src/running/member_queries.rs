@@ -31,6 +31,7 @@ pub(crate) const fn purpose(request: &MemberRequest) -> QueryPurpose {
         MemberRequest::Kick { .. }
         | MemberRequest::LoadFiles
         | MemberRequest::CountBanned(_)
+        | MemberRequest::CountNameBanned(_)
         | MemberRequest::Empty { .. }
         | MemberRequest::Level { .. }
         | MemberRequest::LevelInstances(_)

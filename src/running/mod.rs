@@ -28,6 +28,7 @@ pub(crate) mod limits;
 pub(crate) mod listeners;
 pub(crate) mod member_queries;
 pub(crate) mod memory;
+pub(crate) mod name_bans;
 pub(crate) mod name_exchange;
 pub(crate) mod old_processes;
 pub(crate) mod orders;

@@ -14,20 +14,21 @@ use std::process::Command;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const LISTS: &str = "allow_file = 'allow'\ndeny_file = 'deny'";
-const MTLS: &str = "tls = { cert = 'server', key = 'server', client_ca = 'ca', crl = 'crl' }";
+pub(crate) const MTLS: &str =
+    "tls = { cert = 'server', key = 'server', client_ca = 'ca', crl = 'crl' }";
 
 /// Instances that share their files, each with a listener named "devices".
-struct Site {
-    tier: Tier,
-    root: Authority,
+pub(crate) struct Site {
+    pub(crate) tier: Tier,
+    pub(crate) root: Authority,
     /// Signs the devices, and is not in `client_ca`.
     issuing: Authority,
-    broker: FakeBroker,
+    pub(crate) broker: FakeBroker,
 }
 
 impl Site {
     /// `listeners`: the keys of each instance's listener.
-    async fn start(listeners: &[&str]) -> Self {
+    pub(crate) async fn start(listeners: &[&str]) -> Self {
         let broker = crate::bans::broker().await;
         let tier = Tier::new(&format!("endpoints = ['{}']", broker.addr()));
         let root = Authority::new();
@@ -66,20 +67,20 @@ impl Site {
     }
 
     /// Runs a command that succeeds at the first instance, and returns its output.
-    async fn run(&self, command: &str) -> String {
+    pub(crate) async fn run(&self, command: &str) -> String {
         let output = self.tier.output(0, &command.split(' ').collect::<Vec<_>>()).await;
         assert!(output.status.success(), "{command}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
     /// Runs a command at the first instance, and returns its exit code and its output.
-    async fn try_run(&self, command: &str) -> (i32, String) {
+    pub(crate) async fn try_run(&self, command: &str) -> (i32, String) {
         let output = self.tier.output(0, &command.split(' ').collect::<Vec<_>>()).await;
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     }
 
     /// Replaces a text in the file of the first instance.
-    fn edit(&self, from: &str, to: &str) {
+    pub(crate) fn edit(&self, from: &str, to: &str) {
         let text = std::fs::read_to_string(self.tier.folder().path().join("lb-0.toml")).unwrap();
         assert!(text.contains(from), "{from}");
         self.write("lb-0.toml", &text.replace(from, to));
@@ -105,7 +106,7 @@ impl Site {
     }
 
     /// Starts another process with the file of the first instance.
-    async fn upgrade(&self) -> RunningBinary {
+    pub(crate) async fn upgrade(&self) -> RunningBinary {
         let folder = self.tier.folder().path();
         let new = RunningBinary::start_with_log(&folder.join("lb-0.toml"), &folder.join("new.log"));
         wait::until("the takeover", || self.tier.log(0).contains("new process took over")).await;
@@ -129,7 +130,7 @@ impl Site {
     }
 
     /// A device with this serial number, which sends its issuing CA.
-    fn device(&self, index: usize, serial: u64) -> Dialer {
+    pub(crate) fn device(&self, index: usize, serial: u64) -> Dialer {
         let identity = self.issuing.numbered_client("device", serial);
         Dialer::tls(self.tier.mqtt(index), "localhost", self.root.client_config_with(&identity))
     }

@@ -41,6 +41,7 @@ mod lockout;
 mod log_targets;
 mod logins;
 mod manual_broker;
+mod name_bans;
 mod name_server;
 mod old_process;
 mod order;

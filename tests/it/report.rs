@@ -187,6 +187,8 @@ async fn generate_activity(
     order(tier, &["weight", &endpoint, "3", "--reason", "a disk for wallaby"]);
     order(tier, &["kick", "--id", CLIENTS[3]]);
     order(tier, &["kick", "--id", CLIENTS[4]]);
+    order(tier, &["ban", "--id", CLIENTS[4], "--reason", "brolga says so"]);
+    order(tier, &["ban", "--cn", "platypus of hall 9"]);
     clients
 }
 

@@ -122,6 +122,10 @@ async fn responses_of_a_live_tier_match_the_schema_and_every_route_is_described(
         wait::until_async("the ban is listed", is_listed).await;
     }
 
+    for query in ["id=gone", "cn=meter&for=1h&reason=stolen"] {
+        assert_eq!(request("POST", &format!("/api/v1/banned-names?{query}")).await.0, 200);
+    }
+
     let paths = schema.root["paths"].as_object().unwrap();
     for (route, part) in paths {
         let (method, path) = route.split_once(' ').unwrap();
@@ -136,6 +140,7 @@ async fn responses_of_a_live_tier_match_the_schema_and_every_route_is_described(
             "clients" | "gone" | "events" | "problems" | "history" | "closing" => "?tier",
             "weight" | "max" => "?value=7",
             "bans" => "?cidr=203.0.113.9",
+            "banned-names" => "?id=gone",
             "reload" => "?check",
             _ => "",
         };

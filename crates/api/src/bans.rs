@@ -1,5 +1,6 @@
 //! `/api/v1/bans`: addresses that no instance of the tier accepts.
 
+use super::name_bans::NameBanView;
 use super::orders::MemberCountView;
 use super::url::{parse_query, set_once};
 use serde::{Deserialize, Serialize};
@@ -13,8 +14,10 @@ use tidegate_wire::network::Network;
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BansView {
-    /// The active bans, operators' bans first.
+    /// The active bans of addresses, operators' bans first.
     pub bans: Vec<BanView>,
+    /// The active bans of common names, client ids and user names.
+    pub names: Vec<NameBanView>,
 }
 
 /// An entry of `GET /api/v1/bans`.

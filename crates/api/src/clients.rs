@@ -7,6 +7,7 @@ use super::client_query::{
 use super::lenient::Lenient;
 use super::member_reply::ClientsReply;
 use super::members::{AnsweredView, MemberResponse, QueryScope};
+use super::name_bans::BannedNameView;
 use super::url::{encoded, parse_query};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -183,6 +184,9 @@ pub struct ClientView {
     pub user: Option<String>,
     /// The common name of its certificate.
     pub common_name: Option<String>,
+    /// The name of this client that is banned now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ban: Option<BannedNameView>,
     /// The serial number of its certificate, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
@@ -265,6 +269,7 @@ impl ClientView {
     pub fn response_bytes(&self) -> usize {
         const REST: usize = 800;
         const END: usize = 50;
+        const BAN: usize = 80;
         let escaped_len = |byte: u8| match byte {
             b'"' | b'\\' => 2,
             0..=0x1f => 6,
@@ -279,7 +284,9 @@ impl ClientView {
             &self.server_name,
         ];
         let client_texts = client_texts.into_iter().flatten().chain([&self.client_id]);
+        let client_texts = client_texts.chain(self.ban.iter().map(|ban| &ban.name));
         let rest = if self.ended.is_some() { REST + END } else { REST };
+        let rest = if self.ban.is_some() { rest + BAN } else { rest };
         rest + client_texts.flat_map(|text| text.bytes()).map(escaped_len).sum::<usize>()
     }
 }

@@ -25,6 +25,7 @@ pub mod member_reply;
 pub mod member_request;
 pub mod members;
 pub mod name;
+pub mod name_bans;
 pub mod orders;
 pub mod problems;
 pub mod route;

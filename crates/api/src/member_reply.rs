@@ -45,6 +45,18 @@ pub struct BanCountReply {
     pub exempt_on: Vec<String>,
 }
 
+/// The reply to `MemberRequest::CountNameBanned`. It is also a valid [`CountReply`]. The fields
+/// have no defaults, so that the [`StatusReply`] of a member without such bans is not taken for it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NameBanCountReply {
+    /// How many connections the ban would close.
+    pub connections: usize,
+    /// The connections whose name is longer, and is shown as the banned one because it was cut.
+    pub longer_names: usize,
+    /// The listeners on which a client may get past the ban, each with the reason.
+    pub blind_spots: Vec<(String, String)>,
+}
+
 /// The reply to `MemberRequest::Clients`: the part of [`super::clients::ClientsView`] that is
 /// merged.
 #[derive(Clone, Debug, Default, Deserialize)]

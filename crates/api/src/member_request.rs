@@ -10,6 +10,7 @@ use super::events::{EventQuery, parse_events};
 use super::history::{self, HistoryQuery};
 use super::level_query::LevelQuery;
 use super::name::InstanceLevelQuery;
+use super::name_bans;
 use super::orders::ReloadOrder;
 use super::route::{OverrideQuery, Route};
 use super::url::encoded;
@@ -17,6 +18,7 @@ use hyper::Method;
 use std::fmt::{Display, Write as _};
 use tidegate_runtime::units::format_duration;
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::orders::name_bans::BannedName;
 use tidegate_wire::network::Network;
 
 /// A request that a member executes on its own instance only. Rates are connections per second over
@@ -46,6 +48,9 @@ pub enum MemberRequest {
     },
     /// The number of connections that a ban would close.
     CountBanned(Network),
+    /// What a ban of this name would do. It is sent as a request for the status, which 0.9.0
+    /// answers whatever the query is. So that release can be told from a member that is silent.
+    CountNameBanned(BannedName),
     /// Close the connections to a broker.
     Empty {
         /// One address of the broker.
@@ -75,7 +80,10 @@ impl MemberRequest {
         let (_, route) = Route::parse(&Method::GET, path)?;
         Some(match route {
             Route::Status if query == "load_files" => Self::LoadFiles,
-            Route::Status => Self::Status,
+            Route::Status => match query.strip_prefix("ban&") {
+                Some(name) => Self::CountNameBanned(name_bans::parse(name, true).ok()?.name),
+                None => Self::Status,
+            },
             Route::Problems => Self::Problems,
             Route::Closing => Self::Closing,
             Route::Clients => Self::Clients(Box::new(clients::parse(query).ok()?.1)),
@@ -120,6 +128,9 @@ impl MemberRequest {
                 .value("span", Some(format_duration(*span)))
                 .value("points", Some(points)),
             Self::CountBanned(network) => RequestTarget::new("bans").value("cidr", Some(network)),
+            Self::CountNameBanned(name) => RequestTarget::new("status")
+                .flag("ban", true)
+                .value(name.field().label(), Some(name.text())),
             Self::Kick { selector, rate } => {
                 client_target(selector, "/kick", true).value("rate", *rate)
             }
@@ -221,6 +232,7 @@ mod tests {
         for target in [
             "/api/v1/status",
             "/api/v1/status?load_files",
+            "/api/v1/status?ban&cn=a%26b%20%2F",
             "/api/v1/problems",
             "/api/v1/closing",
             "/api/v1/bans?cidr=10.1.0.0%2F16",

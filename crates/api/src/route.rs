@@ -2,7 +2,7 @@
 
 use super::name::InstanceLevelQuery;
 use super::url::{decoded, parse_query, set_once};
-use super::{bans, clients, history};
+use super::{bans, clients, history, name_bans};
 use RouteAccess::{Delete, Open, Read, Write};
 use hyper::Method;
 use std::borrow::Cow;
@@ -34,6 +34,8 @@ pub enum Route<'p> {
     Bans,
     Ban,
     Unban(Cow<'p, str>),
+    BanName,
+    UnbanName,
     /// `command` is the last segment of the path.
     Override {
         address: Cow<'p, str>,
@@ -97,7 +99,7 @@ impl RouteAccess {
 /// segment.
 type RouteEntry = (RouteAccess, &'static str, &'static str, for<'p> fn(Cow<'p, str>) -> Route<'p>);
 
-const ROUTES: [RouteEntry; 32] = [
+const ROUTES: [RouteEntry; 34] = [
     (Open, "/", "", |_| Route::Page),
     (Open, "/healthz", "", |_| Route::Health),
     (Open, "/readyz", "", |_| Route::Ready),
@@ -117,6 +119,8 @@ const ROUTES: [RouteEntry; 32] = [
     (Read, "/api/v1/bans", "", |_| Route::Bans),
     (Write, "/api/v1/bans", bans::QUERY, |_| Route::Ban),
     (Delete, "/api/v1/bans/CIDR", "", |cidr| Route::Unban(cidr)),
+    (Write, "/api/v1/banned-names", name_bans::BAN_QUERY, |_| Route::BanName),
+    (Delete, "/api/v1/banned-names", name_bans::UNBAN_QUERY, |_| Route::UnbanName),
     (Read, "/api/v1/clients", clients::QUERY, |_| Route::Clients),
     (Read, "/api/v1/clients/ID", "?tier", |selector| Route::Client(selector)),
     (Write, "/api/v1/clients/ID/kick", "?rate=N", |selector| Route::Kick(selector)),

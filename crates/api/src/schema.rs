@@ -9,6 +9,7 @@ use super::history::HistoryView;
 use super::lenient::Lenient;
 use super::listeners::ListenersView;
 use super::name::{InstanceLevelView, NameView};
+use super::name_bans::NameBanResultView;
 use super::orders::{KickView, LogView, OrderView};
 use super::problems::{ProblemSection, ProblemsView, Severity};
 use super::views::{
@@ -43,6 +44,8 @@ fn paths(generator: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {
         ("GET /api/v1/bans", generator.subschema_for::<BansView>()),
         ("POST /api/v1/bans", generator.subschema_for::<BannedView>()),
         ("DELETE /api/v1/bans/CIDR", generator.subschema_for::<BannedView>()),
+        ("POST /api/v1/banned-names", generator.subschema_for::<NameBanResultView>()),
+        ("DELETE /api/v1/banned-names", generator.subschema_for::<NameBanResultView>()),
         ("GET /api/v1/clients", generator.subschema_for::<ClientsView>()),
         ("GET /api/v1/clients/ID", generator.subschema_for::<ClientsView>()),
         ("POST /api/v1/clients/ID/kick", generator.subschema_for::<KickView>()),

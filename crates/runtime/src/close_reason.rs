@@ -185,8 +185,8 @@ pub enum CloseReason {
         remedy = "Remove the address from `deny_file`, or add it to `only_file` if the listener has one. `allow_file` overrides both."
     ))]
     AddressDenied,
-    /// The address is banned.
-    #[strum(message = "the address is banned")]
+    /// The address is banned, or the client's common name, client id or user name.
+    #[strum(message = "the address or the name is banned")]
     #[strum(props(remedy = "`tidegate bans` has the reason, `tidegate unban` lifts it."))]
     Banned,
     /// The address has `max_connections_per_address` connections.

@@ -135,6 +135,7 @@ fn log(entry: &OrderEntry) {
             crate::debug!(%network, on, "ban written");
         }
         OrderSubject::Ban { network, .. } => crate::info!(%network, on, "ban written"),
+        OrderSubject::NameBan(name) => crate::info!(kind = name.field().label(), on, "ban written"),
     }
 }
 

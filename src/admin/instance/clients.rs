@@ -16,6 +16,7 @@ use tidegate_api::client_query::{ClientQuery, ClientSelector, ClientSort};
 use tidegate_api::clients::{
     CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, REFUSED_MAX, RefusalView,
 };
+use tidegate_api::name_bans::BannedNameView;
 use tidegate_brokers::pool::client_id_conflicts::OtherClient;
 use tidegate_relay::listener::WorkerSlot;
 use tidegate_relay::relay::ConnectionView;
@@ -283,6 +284,13 @@ impl LiveClients {
         })
     }
 
+    fn banned_name(&self, connection: &ConnectionView<'_>) -> Option<BannedNameView> {
+        // All workers have the same bans.
+        let banned = self.worker_slots.first()?.registry.name_bans.get();
+        let (field, name) = connection.banned_name(&banned)?;
+        Some(BannedNameView::new(field, name))
+    }
+
     fn view(&self, connection: &ConnectionView<'_>) -> ClientView {
         let (from_client_bytes, to_client_bytes) = connection.bytes();
         let age = connection.age();
@@ -296,6 +304,7 @@ impl LiveClients {
             address: connection.client().into(),
             user: text(connection.facts().username),
             common_name: text(certificate.common_name),
+            ban: self.banned_name(connection),
             serial: text(certificate.serial),
             unverified_common_name: text(certificate.unverified_common_name),
             unverified_serial: text(certificate.unverified_serial),

@@ -22,7 +22,7 @@ use crate::running::pools::RunningPool;
 use crate::running::predecessors::Predecessors;
 use crate::running::tier::Tier;
 use crate::running::watched_files::FileWatchHandle;
-use crate::running::{bans, member_queries, orders};
+use crate::running::{bans, member_queries, name_bans, orders};
 use clients::LiveClients;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -34,10 +34,11 @@ use tidegate_api::clients::ClientsView;
 use tidegate_api::closing::{ClosingMemberView, ClosingView, OldProcessView};
 use tidegate_api::history::{HistoryQuery, HistoryView};
 use tidegate_api::listeners::ListenerView;
-use tidegate_api::member_reply::BanCountReply;
+use tidegate_api::member_reply::{BanCountReply, NameBanCountReply};
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::PendingResponses;
 use tidegate_api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
+use tidegate_api::name_bans::{NameBanError, NameBanOrder, NameBanView};
 use tidegate_api::orders::{OverrideError, ReloadOrder};
 use tidegate_api::views::{
     DrainView, MemberView, MembersView, OutageView, PoolView, ReadinessView, ReloadView, StatusView,
@@ -54,13 +55,16 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::access_control::{AccessDifferences, AccessDigest};
 use tidegate_tier::members::view::{ClusterView, Member, MemberState};
 use tidegate_tier::orders::EndpointOrder;
+use tidegate_tier::orders::name_bans::BannedName;
 use tidegate_tier::orders::resolve::{HostDecision, OrderRequest};
 use tidegate_tier::problems::facts::MemberFacts;
 use tidegate_tier::sort::SharedSort as _;
 use tidegate_wire::network::Network;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-use views::{ban_view, compared_with, member_view, missing_views, pool_view, vacancy_view};
+use views::{
+    ban_view, compared_with, member_view, missing_views, name_ban_view, pool_view, vacancy_view,
+};
 
 /// What the API reads and changes. Once it is built, it is only reachable through an
 /// [`super::AdminApi`].
@@ -335,6 +339,15 @@ impl AdminBackend for InstanceBackend {
         bans::order(&self.tier.orders, order)
     }
 
+    fn name_bans(&self) -> Vec<NameBanView> {
+        let wall_ms = self.tier.orders.wall_ms();
+        self.tier.orders.now().name_bans.iter().map(|ban| name_ban_view(ban, wall_ms)).collect()
+    }
+
+    fn ban_name(&self, order: &NameBanOrder) -> Result<(), NameBanError> {
+        name_bans::order(&self.tier.orders, order)
+    }
+
     fn save_result(&self) -> PendingSave {
         /// A request does not wait longer than this for a disk that hangs.
         const TIMEOUT: Duration = Duration::from_secs(1);
@@ -450,6 +463,11 @@ impl WalkingBackend for InstanceBackend {
             connections: self.closer.count_banned(network),
             exempt_on: self.listeners.exempting(network),
         }
+    }
+
+    fn count_name_banned(&self, name: &BannedName) -> NameBanCountReply {
+        let blind_spots = name_bans::blind_spots(&self.listeners, name.field());
+        NameBanCountReply { blind_spots, ..self.closer.count_name_banned(name) }
     }
 
     fn prepare_rates(&self) -> Duration {

@@ -5,6 +5,7 @@ use crate::running::fingerprint::combine;
 use crate::running::pools::RunningPool;
 use std::time::Duration;
 use tidegate_api::bans::BanView;
+use tidegate_api::name_bans::NameBanView;
 use tidegate_api::views::{
     DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, MissingView, PoolView,
     SeenByView, SpreadView,
@@ -24,6 +25,7 @@ use tidegate_tier::members::vacancies::Vacancy;
 use tidegate_tier::members::view::{ClusterView, Member, MemberState};
 use tidegate_tier::orders::Ban;
 use tidegate_tier::orders::book::OrdersView;
+use tidegate_tier::orders::name_bans::NameBan;
 use tokio::time::Instant;
 
 pub(crate) fn pool_view(
@@ -302,6 +304,16 @@ pub(crate) fn ban_view(ban: &Ban, exempt_on: Vec<String>, wall_ms: u64) -> BanVi
         left_s: until_ms.map(|until_ms| until_ms.saturating_sub(wall_ms) / 1000),
         reason: ban.word.reason.clone(),
         exempt_on,
+    }
+}
+
+pub(super) fn name_ban_view(NameBan { name, word }: &NameBan, wall_ms: u64) -> NameBanView {
+    NameBanView {
+        subject: name.into(),
+        by: word.by.clone(),
+        age_s: wall_ms.saturating_sub(word.stamp_ms) / 1000,
+        left_s: word.until_ms.map(|until_ms| until_ms.saturating_sub(wall_ms) / 1000),
+        reason: word.reason.clone(),
     }
 }
 

@@ -75,6 +75,12 @@ const DEEDS = {
     ({ address }) => ["DELETE", path("bans", address)],
     [],
   ],
+  unbanName: [
+    "Unban",
+    ({ kind }) => "All instances accept clients with this " + nameWords(kind) + " again. The command tidegate ban undoes it.",
+    ({ kind, name }) => ["DELETE", "banned-names?" + query({ [kind]: name })],
+    [],
+  ],
   kick: [
     "Disconnect",
     async ({ name }) => {
@@ -113,7 +119,7 @@ const open = async (name, data) => {
 // Additional details from the API's response.
 const outcome = answer =>
   [
-    answer.connections !== undefined && are(answer.connections) + " being closed.",
+    typeof answer.connections === "number" && are(answer.connections) + " being closed.",
     ...(answer.warnings || []),
     answer.connections !== undefined && latest?.status.old_process_unreachable &&
     "This has not reached an old process of this instance: see tidegate status.",

@@ -54,7 +54,7 @@ const showVerdict = status => {
 };
 const showState = () => {
   if (!latest) return;
-  const { status, listeners, drains, bans } = latest;
+  const { status, listeners, drains, bans, names } = latest;
   if (tier) showVerdict(status);
   at("name").textContent = status.name;
   at("about").textContent = "tidegate " + status.version;
@@ -65,7 +65,7 @@ const showState = () => {
   showInstances();
   if (hours.version) showTracks(events.groups);
   showName(latest.name);
-  showOrders(drains, bans);
+  showOrders(drains, bans, names || []);
   showJobs([...status.closing || [], ...tierJobs.filter(job => job.instance !== selfName)]);
   showListeners(listeners);
 };

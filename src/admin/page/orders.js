@@ -2,7 +2,7 @@
 
 const BANS_SHOWN = 50;
 const ends = seconds => seconds === null ? "until it is revoked" : "for another " + span(seconds);
-const showOrders = (drains, bans) => {
+const showOrders = (drains, bans, names) => {
   const by = order => make("div", "", span(order.age_s) + " ago", line("by " + order.by));
   const rows = drains.map(
     drain => [
@@ -33,15 +33,27 @@ const showOrders = (drains, bans) => {
         mayWrite && button("Unban", "unban", { address: ban.cidr }),
       ],
     ),
+    ...names.slice(0, BANS_SHOWN).map(
+      nameBan => [
+        nameBan.kind + " " + nameBan.name,
+        make("strong", "", "ban"),
+        make("div", "", foreign(nameBan.name), line(nameWords(nameBan.kind))),
+        by(nameBan),
+        ends(nameBan.left_s),
+        foreign(nameBan.reason),
+        mayWrite && button("Unban", "unbanName", { kind: nameBan.kind, name: nameBan.name }),
+      ],
+    ),
   );
-  tell("orders", rows.length ? count(drains.length + bans.length) + " active" : "none");
+  const allBans = bans.length + names.length, shownBans = rows.length - drains.length;
+  tell("orders", rows.length ? count(drains.length + allBans) + " active" : "none");
   fill(
     "order-list",
     rows.length
       ? table("Overrides and bans", [["override", "verdict"], ["broker or address"], ["since"], ["active"], ["reason", "why"], ["", "acts"]], rows)
       : make("p", "soft", "No drains, no changed weights or limits, and no bans."),
-    bans.length > BANS_SHOWN
-      ? make("p", "soft", prose("The first " + BANS_SHOWN + " of " + count(bans.length) + " bans; `tidegate bans` lists all."))
+    allBans > shownBans
+      ? make("p", "soft", prose("The first " + shownBans + " of " + count(allBans) + " bans; `tidegate bans` lists all."))
       : "",
   );
   at("ban").hidden = !mayWrite;

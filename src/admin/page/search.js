@@ -6,7 +6,7 @@ const banButton = address => button("Ban " + address, "ban", { address });
 const article = (tone, words, head, ...parts) => make("article", "story", make("h3", "", verdict(tone, words), " ", ...head), ...parts);
 const when = (ms, seconds) => (ms ? time(ms) + ", " : "") + span(seconds) + " ago";
 const story = client => {
-  const { ended, connack } = client;
+  const { ended, connack, ban: nameBan } = client;
   const named = (what, name) => name ? [", " + what + " ", foreign(name)] : [];
   const facts = [
     [
@@ -20,6 +20,7 @@ const story = client => {
         ended.error && [": ", foreign(ended.error)],
       ].flat(),
     ],
+    ["ban", nameBan && ["its " + nameWords(nameBan.kind) + " ", foreign(nameBan.name), " is banned"]],
     ["began", client.began_at_ms && time(client.began_at_ms)],
     ["client", [
       "MQTT " + (client.protocol || "unknown"),
@@ -69,6 +70,7 @@ const story = client => {
         "div",
         "actions",
         !ended && client.client_id && button("Disconnect", "kick", { name: client.client_id }),
+        nameBan && button("Unban " + nameWords(nameBan.kind), "unbanName", nameBan),
         banButton(bare(client.address)),
       ),
   );

@@ -29,6 +29,9 @@ const listed = words => words.length < 2 ? words.join("") : words.slice(0, -1).j
 const visible = text => String(text).replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, sign => "\\u{" + sign.codePointAt(0).toString(16) + "}");
 const beginning = (text, most) => text.length > most ? text.slice(0, most - 1).replace(/[\ud800-\udbff]$/, "") + "…" : text;
 
+// The kinds of a ban by name.
+const nameWords = kind => ({ cn: "common name", id: "client id", username: "user name" })[kind] || "name";
+
 // tidegate inserts REASONS into the page: a short description and a remedy for each close reason.
 const reasonWords = reason => (REASONS[reason] || [String(reason || "").replaceAll("_", " ")])[0];
 

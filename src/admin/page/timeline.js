@@ -69,7 +69,7 @@ const ranksOf = topics => {
 };
 const told = text => {
   const [message, fields] = parsed(text);
-  const { endpoint, network, member, what, on } = fields;
+  const { endpoint, network, member, what, on, common_name: cn, client_id: id, user } = fields;
   const why = fields.why ? ": " + fields.why : "";
   const closed = " after closing " + counted(fields.closed, "connection");
   // The names of fields have the words endpoint and member.
@@ -81,6 +81,8 @@ const told = text => {
     problem: fields.text,
     "broker state changed": "broker " + endpoint + " is " + (fields.to === "none" ? "removed" : fields.to) + why,
     "operator changed a ban": "operator: " + (on === "false" ? "unban " : "ban ") + network,
+    "operator changed a ban by name": "operator: " + (on === "false" ? "unban " : "ban ") +
+      (cn ? "common name " + cn : user ? "user " + user : "client id " + id),
     "operator closes connections": "operator: disconnect " + fields.whom,
     "operator levels a pool": "operator: rebalance " + fields.pool,
     "operator levels the instances": "operator: rebalance the instances",

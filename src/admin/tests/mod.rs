@@ -26,10 +26,11 @@ use tidegate_api::clients::*;
 use tidegate_api::closing::*;
 use tidegate_api::history::*;
 use tidegate_api::listeners::ListenerView;
-use tidegate_api::member_reply::BanCountReply;
+use tidegate_api::member_reply::{BanCountReply, NameBanCountReply};
 use tidegate_api::member_request::MemberRequest;
 use tidegate_api::members::*;
 use tidegate_api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
+use tidegate_api::name_bans::{NameBanError, NameBanOrder, NameBanView};
 use tidegate_api::orders::*;
 use tidegate_api::problems::*;
 use tidegate_api::views::*;
@@ -42,6 +43,7 @@ use tidegate_tier::closing::level_plan::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::view::MemberState;
+use tidegate_tier::orders::name_bans::BannedName;
 use tidegate_tier::orders::resolve::{HostDecision, KnownEndpoint, OrderRequest};
 use tidegate_tier::problems::{Problem, ProblemCause, facts::MemberFacts};
 use tokio::sync::oneshot;
@@ -257,6 +259,14 @@ impl AdminBackend for FakeBackend {
         if order.on { Ok(BanChange::default()) } else { Err(BanError::NotBanned(order.network)) }
     }
 
+    fn name_bans(&self) -> Vec<NameBanView> {
+        Vec::new()
+    }
+
+    fn ban_name(&self, _: &NameBanOrder) -> Result<(), NameBanError> {
+        Ok(())
+    }
+
     fn save_result(&self) -> PendingSave {
         Box::pin(async { Some("orders.json: disk full".to_owned()) })
     }
@@ -399,6 +409,10 @@ impl WalkingBackend for FakeBackend {
 
     fn count_banned(&self, _: tidegate_wire::network::Network) -> BanCountReply {
         BanCountReply { connections: 2, exempt_on: Vec::new() }
+    }
+
+    fn count_name_banned(&self, _: &BannedName) -> NameBanCountReply {
+        NameBanCountReply::default()
     }
 
     fn prepare_rates(&self) -> Duration {

@@ -3,6 +3,7 @@
 use super::*;
 use crate::admin::page::{PAGE, element};
 use tidegate_api::name::NameEntryView;
+use tidegate_api::name_bans::NameBanView;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::mqtt::code_description;
 
@@ -86,6 +87,7 @@ fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
         ("order", drain.clone()),
         ("drain", drain),
         ("ban", get("/api/v1/bans", "/bans/0")),
+        ("nameBan", json!(NameBanView::default())),
         ("next", event.clone()),
         ("event", event),
         ("ended", client["ended"].clone()),

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
+use tidegate_api::name_bans::BannedNameView;
 
 /// Characters that change the text direction (Unicode Technical Report 36 §2.7), and could make a
 /// row read as another one.
@@ -19,6 +20,34 @@ pub(crate) fn plain(value: &(impl Display + ?Sized)) -> String {
     text.chars()
         .map(|c| if c.is_control() || is_bidi_control(c) { '\u{fffd}' } else { c })
         .collect()
+}
+
+/// A banned name as the option of `ban` and `unban`, such as `--cn meter`. It can be pasted into a
+/// shell whatever the client has put into its name.
+pub(crate) fn ban_option(BannedNameView { kind, name }: &BannedNameView) -> String {
+    let separator = if name.starts_with('-') { '=' } else { ' ' };
+    format!("--{}{separator}{}", plain(kind), shell_word(name))
+}
+
+/// Quotes a text for a shell. Only `$'...'` can express characters that are not shown. It is also
+/// used for backticks, which end a command in our messages.
+fn shell_word(text: &str) -> String {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@+,".contains(c)) {
+        return text.to_owned();
+    }
+    let is_escaped = |c: char| c.is_control() || is_bidi_control(c) || c == '`';
+    if !text.contains(is_escaped) {
+        return format!("'{}'", text.replace('\'', r"'\''"));
+    }
+    let mut word = "$'".to_owned();
+    for c in text.chars() {
+        if is_escaped(c) || matches!(c, '\'' | '\\') {
+            word.extend(c.to_string().bytes().map(|byte| format!("\\{byte:03o}")));
+        } else {
+            word.push(c);
+        }
+    }
+    word + "'"
 }
 
 /// [`plain`], and a dash for no value.

@@ -1,6 +1,6 @@
 //! Formats live connections and events: a table of many, or a detailed report on one client.
 
-use super::cell::{by_address, bytes, listed, optional, plain, span, warning_lines};
+use super::cell::{ban_option, by_address, bytes, listed, optional, plain, span, warning_lines};
 use super::columns::{Columns, Width};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -233,6 +233,10 @@ fn write_report(out: &mut String, client: &ClientView, explained: &mut Explained
     let (listener, age) = (plain(&client.listener), span(client.age_s));
     writeln!(out, "{id} from {address}, on {instance} by listener {listener}, for {age}").ok();
     line(out, "client", &facts(client).join(", "));
+    if let Some(option) = client.ban.as_ref().map(ban_option) {
+        line(out, "ban", &format!("`tidegate bans` says why, `tidegate unban {option}` ends it"));
+        explained.insert(CloseReason::Banned.label());
+    }
     line(out, "tried", &listed(&client.tried));
     if let Some(endpoint) = client.endpoint {
         let (pool, joined) = (plain(&client.pool), client.join_ms);

@@ -30,6 +30,11 @@ pub(crate) fn event_sentence(text: &str) -> Option<String> {
             format!("operator: {what} {endpoint}; no other broker accepts clients")
         }
         "operator changed a ban" => format!("operator: {undone}ban {network}"),
+        "operator changed a ban by name" => {
+            // The name is the first field.
+            let (kind, name) = fields.first()?;
+            format!("operator: {undone}ban {} {name}", kind.replace('_', " "))
+        }
         "operator closes connections" => format!("operator: disconnect {}", field("whom")),
         "operator levels a pool" => format!("operator: rebalance {}", field("pool")),
         "operator requests a reload" if field("order").eq_ignore_ascii_case("check") => {
@@ -84,6 +89,10 @@ mod tests {
                 "rebalancing stopped: no room (closed: 23)",
             ),
             (r#"broker state changed endpoint=b to="none""#, "broker b is removed"),
+            (
+                r#"operator changed a ban by name client_id="a on=true" on=false reason="""#,
+                "operator: unban client id a on=true",
+            ),
             ("reloaded", "reloaded"),
         ] {
             assert_eq!(event_sentence(text).unwrap(), sentence);

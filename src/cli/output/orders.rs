@@ -1,12 +1,14 @@
 //! The output of the commands about operators' orders and bans.
 
-use super::cell::{by_address, listed, optional, plain, span, warning_lines};
+use super::cell::{ban_option, by_address, listed, optional, plain, span, warning_lines};
 use super::clients::closed_lines;
 use super::columns::{Columns, Width};
 use std::fmt::Write as _;
 use tidegate_api::bans::{BannedView, BansView};
+use tidegate_api::name_bans::{NameBanResultView, NameBanView};
 use tidegate_api::orders::OrderView;
 use tidegate_api::views::DrainsView;
+use tidegate_tier::orders::name_bans::BannedField;
 use tidegate_tier::sort::SharedSort as _;
 
 /// `tidegate drains`: one line per order, sorted by pool and address.
@@ -34,11 +36,28 @@ fn order_or_drain(order: &str) -> String {
     plain(if order.is_empty() { "drain" } else { order })
 }
 
-/// `tidegate bans`: one line per ban, operators' bans first.
+/// `tidegate bans`: a table of the banned addresses, and one of the banned names.
 pub(crate) fn bans_table(response: &BansView) -> String {
-    if response.bans.is_empty() {
-        return "no active bans\n".to_owned();
+    match (response.bans.is_empty(), response.names.is_empty()) {
+        (true, true) => "no active bans\n".to_owned(),
+        (false, true) => address_bans_table(response),
+        (true, false) => name_bans_table(&response.names),
+        (false, false) => address_bans_table(response) + "\n" + &name_bans_table(&response.names),
     }
+}
+
+fn name_bans_table(bans: &[NameBanView]) -> String {
+    Columns::new(bans, Width::Narrow)
+        .column("NAME", |one| ban_option(&one.subject))
+        .column("SINCE", |one| span(one.age_s) + " ago")
+        .column("ENDS", |one| ends(one.left_s))
+        .column("BY", |one| plain(&one.by))
+        .column("REASON", |one| plain(&one.reason))
+        .print()
+}
+
+/// One line per ban, operators' bans first.
+fn address_bans_table(response: &BansView) -> String {
     let has_exemptions = response.bans.iter().any(|ban| !ban.exempt_on.is_empty());
     Columns::new(&response.bans, Width::Narrow)
         .column("ADDRESSES", |one| plain(&one.cidr))
@@ -83,6 +102,32 @@ pub(crate) fn ban_lines(response: &BannedView) -> String {
         + &not_stored(response.not_stored.as_deref())
 }
 
+/// `tidegate ban` and `unban` with a name: the result.
+pub(crate) fn name_ban_lines(response: &NameBanResultView) -> String {
+    let subject = &response.subject;
+    let noun = BannedField::of(&subject.kind).map_or("name", BannedField::noun);
+    let state = match (response.banned, &response.lasts) {
+        (true, Some(lasts)) => format!("banned for {}", plain(lasts)),
+        (true, None) => format!("banned until `tidegate unban {}`", ban_option(subject)),
+        (false, _) => "no longer banned".to_owned(),
+    };
+    let closed = response.connections.map(|count| closed_lines(count, &response.members));
+    format!("{noun} {} is {state}\n", plain(&subject.name))
+        + &closed.unwrap_or_default()
+        + &warning_lines(&response.warnings)
+        + &not_stored(response.not_stored.as_deref())
+}
+
+/// `tidegate why`, for a client of which no connection is remembered: the bans of that name.
+pub(crate) fn name_ban_note(response: &BansView, asked: &str) -> String {
+    let mut out = String::new();
+    for ban in response.names.iter().filter(|ban| ban.subject.name == asked) {
+        let option = ban_option(&ban.subject);
+        writeln!(out, "that name is banned; `tidegate unban {option}` ends the ban").ok();
+    }
+    out
+}
+
 /// `tidegate drain` and `undrain`: the result in one line, and warnings.
 pub(crate) fn drain_lines(response: &OrderView) -> String {
     // Builds without weights and limits have only the field `drain`.
@@ -117,6 +162,7 @@ mod tests {
     use super::*;
     use crate::cli::output::view;
     use serde_json::{Value, json};
+    use tidegate_api::name_bans::BannedNameView;
 
     #[test]
     fn a_drain_is_printed_as_lines() {
@@ -160,5 +206,19 @@ mod tests {
         let drain = json!({ "endpoint": "10.0.0.9:1883", "by_name": true, "name": "b.test" });
         let table = drains_table(&view(&json!({ "drains": [drain] })));
         assert!(table.contains("10.0.0.9:1883 (follows b.test)"), "{table}");
+    }
+
+    #[test]
+    fn a_banned_name_is_printed_as_one_word_of_a_shell() {
+        for (name, expected) in [
+            ("plant/meter-7", "--id plant/meter-7"),
+            ("-x", "--id=-x"),
+            ("a b; $(c)", "--id 'a b; $(c)'"),
+            ("it's", r"--id 'it'\''s'"),
+            ("\u{1b}1'`\\", r"--id $'\0331\047\140\134'"),
+            ("\u{202e}\u{fc}", "--id $'\\342\\200\\256\u{fc}'"),
+        ] {
+            assert_eq!(ban_option(&BannedNameView::new(BannedField::ClientId, name)), expected);
+        }
     }
 }

@@ -42,7 +42,7 @@ fn content(parent: &str, key: &str) -> FieldContent {
         ("listeners", "name") => Name(NameKind::Listener),
         ("endpoints" | "drains", "name") => Name(NameKind::Host),
         // What operators type.
-        ("drains" | "bans" | "orders", "reason") => Name(NameKind::Reason),
+        ("drains" | "bans" | "names" | "orders", "reason") => Name(NameKind::Reason),
         ("events", "reason") => Text,
         (
             "events" | "orders",
@@ -111,7 +111,9 @@ impl Cleaner<'_> {
             Value::Object(fields) => {
                 let cleaned = fields.iter().map(|(name, value)| {
                     let value = match (key, name.as_str()) {
-                        ("busiest", "name") => self.busiest(&fields["kind"], value),
+                        ("busiest" | "names" | "ban", "name") => {
+                            self.client_name(&fields["kind"], value)
+                        }
                         // The instance itself gives the reason of its own bans.
                         ("bans", "reason") if fields.get("automatic") == Some(&true.into()) => {
                             self.json("events", name, value)
@@ -135,10 +137,10 @@ impl Cleaner<'_> {
         self.names.replace(NameKind::Text, name)
     }
 
-    fn busiest(&mut self, kind: &Value, name: &Value) -> Value {
+    fn client_name(&mut self, kind: &Value, name: &Value) -> Value {
         let kind = match kind.as_str() {
-            Some("user") => NameKind::User,
-            Some("unverified_cn") => NameKind::Certificate,
+            Some("user" | "username") => NameKind::User,
+            Some("unverified_cn" | "cn") => NameKind::Certificate,
             _ => NameKind::Client,
         };
         self.names.replace(kind, name.as_str().unwrap_or_default()).into()
@@ -337,6 +339,22 @@ mod tests {
             cleaner.json("", "members", &members),
             json!({ "members": [{ "id": "member-1", "generation": "1795466502235135509", "version": "0.1.0", "commit": "d0b36df76da4",
                 "state": "alive", "text-2": "text-1" }] })
+        );
+    }
+
+    #[test]
+    fn a_banned_name_has_one_pseudonym_in_the_list_and_in_events() {
+        let (mut names, words) = (Pseudonyms::default(), Vocabulary::new());
+        let mut cleaner = Cleaner { names: &mut names, words: &words, is_first_pass: false };
+        let bans =
+            |name, reason| json!({ "names": [{ "kind": "cn", "name": name, "reason": reason }] });
+        assert_eq!(
+            cleaner.json("", "bans", &bans("4711", "banned")),
+            bans("certificate-1", "reason-1")
+        );
+        assert_eq!(
+            cleaner.event(r#"operator changed a ban by name common_name="4711" on=true"#),
+            "operator changed a ban by name common_name=certificate-1 on=true"
         );
     }
 

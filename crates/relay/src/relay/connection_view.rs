@@ -13,6 +13,7 @@ use tidegate_runtime::client_class::ClientClass;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::joining::report::FailedAttempt;
+use tidegate_tier::orders::name_bans::{BannedField, NameBanSet};
 use tidegate_tier::rules::ClientFacts;
 use tidegate_tier::wills::{ClientKeys, WillKey};
 
@@ -193,6 +194,16 @@ impl ConnectionView<'_> {
     /// The facts that the rules of a listener match on, such as its user name.
     pub fn facts(&self) -> ClientFacts<'_> {
         self.details.facts(self.connection.peer)
+    }
+
+    /// The first name of the client that is banned.
+    pub fn banned_name(&self, banned: &NameBanSet) -> Option<(BannedField, &str)> {
+        self.details.banned_name(banned)
+    }
+
+    /// The beginning of a name that was too long to keep. `None`: the name is whole.
+    pub fn cut_name(&self, field: BannedField) -> Option<&str> {
+        self.details.name(field).filter(|_| field.is_cut(self.details.identity.doubts()))
     }
 
     /// The names of the client's certificate, also if it was refused.

@@ -16,6 +16,7 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::ends::EndKeys;
 use tidegate_tier::joining::join::Verdict;
 use tidegate_tier::joining::report::FailedAttempt;
+use tidegate_tier::orders::name_bans::{BannedField, NameBanSet};
 use tidegate_tier::rules::{ClientFacts, NameDoubt};
 use tidegate_tier::wills::{ClientKeys, Tenant, TenantNames, WillKey};
 use tidegate_wire::mqtt::{Connack, Connect, Will};
@@ -206,6 +207,20 @@ impl Details {
             address: self.client(peer),
             is_mqtt: self.level.is_some(),
         }
+    }
+
+    /// The name that a ban of this field is compared with. It may be cut.
+    pub(super) fn name(&self, field: BannedField) -> Option<&str> {
+        match field {
+            BannedField::CommonName => self.identity.get(NameField::Certificate),
+            BannedField::ClientId => self.client_id.as_deref(),
+            BannedField::Username => self.identity.get(NameField::User),
+        }
+    }
+
+    /// The first name of the client that is banned.
+    pub(super) fn banned_name(&self, banned: &NameBanSet) -> Option<(BannedField, &str)> {
+        banned.find(|field| self.name(field), || self.identity.doubts())
     }
 
     /// Whether this is an MQTT client that a broker has accepted.

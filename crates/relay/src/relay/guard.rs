@@ -12,6 +12,7 @@ use super::end::{ConnectionEnd, ProxyHeaderTimeout, panicked};
 use super::identity::NameField;
 use super::idle::{IdleTimeouts, NO_TIMEOUT, ZERO_TIMEOUT};
 use super::migration::{ConnectionState, FramedSides, MigratedConnection};
+use super::name_bans::NameIsBanned;
 use super::position::{DisconnectHint, RelayPosition};
 use super::settings::AccessLog;
 use super::worker_clock::WorkerClock;
@@ -111,7 +112,28 @@ impl ConnectionGuard {
         guard.context.pool.source_limiter().enter();
         guard.stage = SetupStage::Joined;
         guard.has_sent = true;
+        // The other process may not enforce the ban, and the search for it here may be over.
+        if guard.name_ban().is_some() {
+            guard.connection.order_close(CloseReason::Banned);
+        }
         guard
+    }
+
+    /// The ban of one of the names that the client has shown so far.
+    pub(super) fn name_ban(&self) -> Option<NameIsBanned> {
+        self.context.registry.name_bans.find(|| self.connection.details())
+    }
+
+    /// Whether a ban by name has ended the connection. An order to close has no cause, so this adds
+    /// it.
+    fn attribute_to_name_ban(&self, end: &mut ConnectionEnd) -> bool {
+        if end.reason != CloseReason::Banned {
+            return false;
+        }
+        if end.cause.is_none() {
+            end.cause = self.name_ban().map(Into::into);
+        }
+        end.cause.as_ref().is_some_and(|cause| cause.is::<NameIsBanned>())
     }
 
     pub(super) fn state(
@@ -465,11 +487,12 @@ impl Drop for ConnectionGuard {
             context.registry.leave(key, &mut self.charge, None);
             return;
         }
-        let end = self.end.take().unwrap_or_else(|| match self.connection.order() {
+        let mut end = self.end.take().unwrap_or_else(|| match self.connection.order() {
             _ if std::thread::panicking() => panicked(),
             Some(reason) => reason.into(),
             None => CloseReason::Shutdown.into(),
         });
+        let is_name_banned = self.attribute_to_name_ban(&mut end);
         // Probes of balancers would push all others out of the list of ended connections.
         let should_record = end.reason != CloseReason::HealthCheck && !self.was_silent(&end);
         self.record_violation(&end);
@@ -479,7 +502,10 @@ impl Drop for ConnectionGuard {
         let broker = details.endpoint.filter(|_| self.stage == SetupStage::Joined);
         let keys = details.end_keys(self.connection.peer, end.reason);
         drop(details);
-        context.registry.record_refusal(client, end.reason, listener);
+        // The address of a banned name is not refused, and many others may use it.
+        if !is_name_banned {
+            context.registry.record_refusal(client, end.reason, listener);
+        }
         let now = Instant::now().into_std();
         if let Some(broker) = broker {
             let is_cut =

@@ -34,6 +34,7 @@ mod keepalive_pacer;
 mod kernel;
 mod memory_pressure;
 mod migration;
+mod name_bans;
 mod position;
 pub mod refusals;
 mod registry;
@@ -63,6 +64,7 @@ pub use kernel::bound_unsent;
 pub use kernel::keepalive::{disable_keep_alive, keep_alive};
 pub use memory_pressure::{HoldingConnection, MemoryPressure};
 pub use migration::{ConnectionState, MigratedConnection, MovedConnection, Sockets};
+pub use name_bans::WorkerNameBans;
 pub use position::POSITION_LAYOUT;
 pub use registry::{ConnectionRegistry, MigrationSink};
 pub use settings::{

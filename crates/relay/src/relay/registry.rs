@@ -9,6 +9,7 @@ use super::keepalive_pacer::KeepalivePacer;
 use super::kernel::info::KernelSupport;
 use super::memory_pressure::WorkerPressure;
 use super::migration::{MigratedConnection, MigrationGuard};
+use super::name_bans::WorkerNameBans;
 use super::ticker::NEVER;
 use super::worker_clock::WorkerClock;
 use crate::reactor::Reactor;
@@ -43,6 +44,8 @@ pub struct ConnectionRegistry {
     /// The process that takes over connections can continue inside packets and frames.
     supports_positions: AtomicBool,
     reactor: Arc<Reactor>,
+    /// The names for which this worker refuses clients.
+    pub name_bans: WorkerNameBans,
     pub(super) keepalive: KeepalivePacer,
     pub(super) pressure: WorkerPressure,
     buffers: Arc<BufferBudget>,
@@ -100,6 +103,7 @@ impl ConnectionRegistry {
         let workers = buffers.workers();
         let now = Instant::now().into_std();
         Ok(Self {
+            name_bans: WorkerNameBans::default(),
             table: Mutex::new(Table {
                 connections: Slab::new(),
                 idle: IdleWatch::default(),

@@ -26,7 +26,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Orders per reply: they fit into one message, even with the longest reasons.
+/// Orders per reply: they fit into one message, even with the longest reasons and banned names.
 const ORDERS_PER_REPLY: usize = 128;
 
 /// A message between members.

@@ -2,6 +2,7 @@
 
 use super::freshness::{Freshness, Meeting};
 use super::lifted::LiftedOrders;
+use super::name_bans::NameBan;
 use super::{
     Ban, EndpointOrder, EndpointOverride, Order, OrderEntry, OrderLimitError, OrderSubject,
     OrderTable, Override,
@@ -19,8 +20,10 @@ pub struct OrdersView {
     pub all: Arc<Vec<Order>>,
     /// Drains, weights and limits of endpoints that are active, sorted by kind, endpoint and pool.
     pub of_endpoints: Vec<EndpointOrder>,
-    /// The active bans.
+    /// The active bans of addresses.
     pub bans: Arc<Vec<Ban>>,
+    /// The active bans by name.
+    pub name_bans: Arc<Vec<NameBan>>,
     /// Orders that have ended and are no longer in `all`, for the file.
     pub lifted: LiftedOrders,
     /// How up to date the table is.
@@ -37,6 +40,7 @@ impl OrdersView {
             all: Arc::new(table.orders()),
             of_endpoints: table.of_endpoints(at_ms),
             bans: Arc::new(table.bans(at_ms)),
+            name_bans: Arc::new(table.name_bans(at_ms)),
             lifted: table.lifted.clone(),
             freshness,
             digest: table.digest(),

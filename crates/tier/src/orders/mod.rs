@@ -12,6 +12,7 @@
 pub mod book;
 pub mod freshness;
 pub mod lifted;
+pub mod name_bans;
 pub mod named;
 pub mod resolve;
 #[cfg(test)]
@@ -19,6 +20,7 @@ mod tests;
 
 use crate::endpoint::{EndpointId, Target};
 use lifted::LiftedOrders;
+use name_bans::{BannedName, NameBan};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -95,6 +97,9 @@ const WEIGHT: u16 = 2;
 const MAX: u16 = 3;
 const BAN: u16 = 4;
 const AUTO_BAN: u16 = 5;
+const NAME_BAN: u16 = 6;
+
+const _: () = assert!(BANS_MAX <= STORED_MAX, "all active bans by name are stored");
 
 struct Quota {
     /// Active orders; more are refused.
@@ -111,6 +116,9 @@ impl Quota {
             BAN => (BANS_MAX, 2 * BANS_MAX, RETENTION_MS),
             // Never refused: the ban that ends first is dropped.
             AUTO_BAN => (usize::MAX, BANS_MAX, AUTO_BAN_RETENTION_MS),
+            // Stored like an unknown kind, which it is to 0.9.0. Members that dropped different
+            // orders would never agree, and would exchange their tables for ever.
+            NAME_BAN => (BANS_MAX, STORED_MAX, RETENTION_MS),
             _ => (ACTIVE_MAX, STORED_MAX, RETENTION_MS),
         };
         Self { active_max, stored_max, retention_ms }
@@ -118,7 +126,7 @@ impl Quota {
 }
 
 /// The kind whose quota applies. Kinds of later releases share one, because there may be any number
-/// of them.
+/// of them. Bans by name share it too, because they do in 0.9.0.
 const fn quota_holder(kind: u16) -> u16 {
     match kind {
         DRAIN..=AUTO_BAN => kind,
@@ -220,6 +228,8 @@ impl fmt::Display for Order {
             WEIGHT => "weight",
             MAX => "max",
             BAN | AUTO_BAN => "ban",
+            // A client has chosen the name, so it stays out of messages.
+            NAME_BAN => return f.write_str("ban by name"),
             _ => "order",
         };
         write!(f, "{kind} {}", self.subject)
@@ -330,6 +340,8 @@ pub enum OrderSubject {
         /// Set by a member, not by an operator.
         is_automatic: bool,
     },
+    /// Clients to refuse for one of their names.
+    NameBan(BannedName),
 }
 
 impl OrderSubject {
@@ -346,6 +358,7 @@ impl OrderSubject {
                 let kind = if *is_automatic { AUTO_BAN } else { BAN };
                 (kind, network.to_string(), 0)
             }
+            Self::NameBan(name) => (NAME_BAN, name.subject(), 0),
         }
     }
 }
@@ -507,6 +520,17 @@ impl OrderTable {
                     is_automatic: *kind == AUTO_BAN,
                     word: word.clone(),
                 })
+            })
+            .collect()
+    }
+
+    /// The active bans by name, sorted by field and name.
+    pub fn name_bans(&self, wall_ms: u64) -> Vec<NameBan> {
+        let contents = self.contents.iter();
+        contents
+            .filter(|((kind, _), word)| *kind == NAME_BAN && word.is_active(wall_ms))
+            .filter_map(|((_, subject), word)| {
+                Some(NameBan { name: BannedName::of_subject(subject)?, word: word.clone() })
             })
             .collect()
     }

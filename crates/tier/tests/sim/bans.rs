@@ -4,6 +4,7 @@ use crate::scenarios::report;
 use crate::world::{Setup, World};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tier::orders::name_bans::{BannedField, BannedName};
 use tidegate_tier::orders::{Ban, OrderEntry, OrderSubject};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -133,6 +134,22 @@ fn conflicting_ban_orders_converge() {
             for member in 1..4 {
                 assert_eq!(world.bans(member), first, "seed {seed}, apart: {apart}");
             }
+        }
+    }
+}
+
+#[test]
+fn a_ban_by_name_and_its_lifting_reach_all_members_despite_losses() {
+    let mut world = World::new(Setup::new(3, 1, 41));
+    world.network.loss = 0.2;
+    let name = BannedName::new(BannedField::CommonName, "meter 7").expect("a short name");
+    for (issued_by, on) in [(0, true), (1, false)] {
+        let subject = OrderSubject::NameBan(name.clone());
+        world.order(issued_by, &OrderEntry { subject, ..ban(0, false, on) });
+        world.run_for(3 * SECOND);
+        for instance in &world.instances {
+            let orders = instance.process.as_ref().expect("it runs").orders.view();
+            assert_eq!(orders.name_bans.len(), usize::from(on));
         }
     }
 }

@@ -23,6 +23,8 @@ pub enum ConnackRefusal {
     ClientIdentifier,
     /// The operator denies the client.
     NotAuthorized,
+    /// The operator has banned a name of the client.
+    Banned,
 }
 
 impl ConnackRefusal {
@@ -42,7 +44,7 @@ impl ConnackRefusal {
                 Self::ServerUnavailable | Self::ServerBusy | Self::ConnectionRate | Self::Quota => {
                     Some(&[0x20, 2, 0, 3])
                 }
-                Self::NotAuthorized => Some(&[0x20, 2, 0, 5]),
+                Self::NotAuthorized | Self::Banned => Some(&[0x20, 2, 0, 5]),
                 Self::PacketTooLarge | Self::MalformedPacket => None,
             },
             Version::V5 => match packet_bytes_max {
@@ -61,6 +63,7 @@ impl ConnackRefusal {
             Self::NotAuthorized => &[0x20, 3, 0, 0x87, 0],
             Self::ServerUnavailable => &[0x20, 3, 0, 0x88, 0],
             Self::ServerBusy => &[0x20, 3, 0, 0x89, 0],
+            Self::Banned => &[0x20, 3, 0, 0x8a, 0],
             Self::PacketTooLarge => &[0x20, 3, 0, 0x95, 0],
             Self::Quota => &[0x20, 3, 0, 0x97, 0],
             Self::ConnectionRate => &[0x20, 3, 0, 0x9f, 0],
@@ -73,7 +76,7 @@ mod tests {
     use super::*;
     use crate::mqtt::{Decoded, FirstReply, decode_first_reply};
 
-    const ALL: [ConnackRefusal; 9] = [
+    const ALL: [ConnackRefusal; 10] = [
         ConnackRefusal::ServerUnavailable,
         ConnackRefusal::ServerBusy,
         ConnackRefusal::ConnectionRate,
@@ -83,6 +86,7 @@ mod tests {
         ConnackRefusal::UnsupportedVersion,
         ConnackRefusal::ClientIdentifier,
         ConnackRefusal::NotAuthorized,
+        ConnackRefusal::Banned,
     ];
 
     fn code(refusal: ConnackRefusal, version: Version) -> Option<u8> {
@@ -99,12 +103,12 @@ mod tests {
     #[test]
     fn every_refusal_is_a_connack_of_its_version_or_nothing() {
         let v5 = ALL.map(|refusal| code(refusal, Version::V5));
-        let codes = [0x88, 0x89, 0x9f, 0x97, 0x95, 0x81, 0x84, 0x85, 0x87];
+        let codes = [0x88, 0x89, 0x9f, 0x97, 0x95, 0x81, 0x84, 0x85, 0x87, 0x8a];
         assert_eq!(v5, codes.map(Some));
         for version in [Version::V31, Version::V311] {
             let v3 = ALL.map(|refusal| code(refusal, version));
             let busy = [Some(3); 4];
-            let others = [None, None, Some(1), Some(2), Some(5)];
+            let others = [None, None, Some(1), Some(2), Some(5), Some(5)];
             assert_eq!(v3[..4], busy, "{version:?}");
             assert_eq!(v3[4..], others, "{version:?}");
         }

@@ -136,6 +136,11 @@ fn handle_connect(
     guard: &mut ConnectionGuard,
 ) -> Result<(), JoinRefusal> {
     record_connect(guard, connect);
+    // Before the limits by name, so that a banned device uses up none that it shares with others.
+    if let Some(ban) = guard.name_ban() {
+        let end = ConnectionEnd::with(CloseReason::Banned, ban);
+        return Err(denied(connect, mqtt::ConnackRefusal::Banned, end));
+    }
     route::by_rules(client, guard)?;
     guard.connection.details().record_will(connect, &guard.context.goodbyes);
     client.connect_info = Some(ConnectInfo {
