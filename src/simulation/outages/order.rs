@@ -5,8 +5,9 @@ use super::haproxy::Check;
 use super::scenario::Scenario;
 use super::tally::Measure;
 use super::timeline::PortState::{self, Open, Refused, Silent, Slow};
+use super::timeline::{Fault, Timeline};
 use crate::simulation::devices::Device;
-use crate::simulation::threads::{Ms, sleep_ms};
+use crate::simulation::threads::{Ms, now_ms, sleep_ms};
 use crate::simulation::world::{Balancer, Listener, Setup, World};
 use std::sync::Arc;
 
@@ -154,6 +155,33 @@ fn a_later_connection_ends_a_waiting_one_only_if_its_password_is_right() {
             sleep_ms(6000).await;
             let links = &world.brokers.lock().links;
             assert_eq!(links.iter().map(|link| link.device).collect::<Vec<_>>(), expected);
+        });
+    }
+}
+
+#[test]
+fn a_device_that_connects_behind_its_waiting_values_loses_none_of_them_and_stays() {
+    for (seed, instances) in [(1, 1), (2, 2), (3, 3)] {
+        without_retries(seed, instances).run(async |world| {
+            let (begin, end) = (now_ms(), now_ms() + 3000);
+            let outage = Fault { during: begin..end, brokers: 0..1, api: Refused, mqtt: Refused };
+            let slow = Fault { during: end..Ms::MAX, api: Open, mqtt: Slow(400), ..outage.clone() };
+            world.brokers.lock().timeline = Some(Timeline(vec![outage, slow]));
+            for round in 0..10 {
+                send_values(&world, 1, round, 300).await;
+                sleep_ms(begin + 300 * (Ms::try_from(round).unwrap() + 1) - now_ms()).await;
+            }
+            let device = world.brokers.lock().add_device(Device::plain(0));
+            world.call_back(device, 0);
+            sleep_ms(15_000).await;
+            let links = &world.brokers.lock().links;
+            assert_eq!(
+                links.iter().filter(|link| link.joined_at.is_some()).count(),
+                11,
+                "{links:?}"
+            );
+            assert!(links.is_sorted_by_key(|link| link.began_at), "{links:?}");
+            assert!(links[10].end.is_none(), "{links:?}");
         });
     }
 }

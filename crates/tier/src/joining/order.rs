@@ -29,8 +29,8 @@ pub enum OrderTurn {
     /// The connection may go on.
     #[default]
     Free,
-    /// An earlier connection goes first.
-    AfterEarlier,
+    /// An earlier connection goes first. The lead is that of the earliest one.
+    AfterEarlier(Lead),
     /// A later connection goes first. A wrong password must cancel nobody, so its answer decides.
     AfterLater,
     /// A broker has accepted a later connection, which this one would throw out.
@@ -42,8 +42,24 @@ impl OrderTurn {
     /// `lead_ms` ahead. The asker seems younger by the time that its question was under way, so
     /// two connections of the same moment could otherwise wait for each other.
     pub fn of_answer(lead_ms: Option<u32>, round_trip: Duration) -> Self {
-        let is_sure = lead_ms.is_some_and(|ms| u128::from(ms) > round_trip.as_millis() + 1);
-        if is_sure { Self::AfterEarlier } else { Self::Free }
+        let doubt_ms = u32::try_from(round_trip.as_millis() + 1).unwrap_or(u32::MAX);
+        let lead =
+            lead_ms.map(|most_ms| Lead { least_ms: most_ms.saturating_sub(doubt_ms), most_ms });
+        lead.filter(|lead| lead.least_ms > 0).map_or(Self::Free, Self::AfterEarlier)
+    }
+}
+
+/// How much earlier another connection has arrived, as far as a question can tell.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lead {
+    least_ms: u32,
+    most_ms: u32,
+}
+
+impl Lead {
+    /// Whether this is the lead of a later connection than the `former` one was, which has left.
+    pub const fn is_below(self, former: Self) -> bool {
+        self.most_ms < former.least_ms
     }
 }
 
@@ -293,7 +309,7 @@ mod tests {
             assert_eq!(waiter.turn(), OrderTurn::Free);
         }
         assert_eq!(OrderTurn::of_answer(Some(41), transit), OrderTurn::Free);
-        assert_eq!(OrderTurn::of_answer(Some(42), transit), OrderTurn::AfterEarlier);
+        assert!(matches!(OrderTurn::of_answer(Some(42), transit), OrderTurn::AfterEarlier(_)));
         assert_eq!(OrderTurn::of_answer(None, transit), OrderTurn::Free);
     }
 

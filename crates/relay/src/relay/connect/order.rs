@@ -4,6 +4,7 @@ use super::dialer::Dialer;
 use super::surroundings::SearchingClient;
 use std::task::Poll;
 use tidegate_runtime::clock::now;
+use tidegate_tier::joining::client::ClientState;
 use tidegate_tier::joining::order::{ASK_TIMEOUT, LaterConnection, OrderTurn, Waiter};
 use tidegate_tier::wills::WillKey;
 
@@ -69,7 +70,17 @@ impl<D: Dialer> SearchingClient<'_, D> {
         }
         let Some(client) = self.order_key() else { return OrderTurn::Free };
         while let Some(has_left) = self.arrival.earlier_here(client) {
-            has_left.cancelled().await;
+            let is_connected = self.arrival.client().0 != ClientState::Published;
+            tokio::select! {
+                biased;
+                () = has_left.cancelled() => {}
+                // Only a question shows whether the line moves.
+                () = self.sleep(ASK_TIMEOUT), if is_connected => {
+                    if let turn @ OrderTurn::AfterEarlier(_) = self.ask(client, LaterConnection::Asks).await {
+                        return turn;
+                    }
+                }
+            }
         }
         match self.arrival.own_turn() {
             OrderTurn::Free => self.ask(client, LaterConnection::Asks).await,

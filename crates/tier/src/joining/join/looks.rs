@@ -13,9 +13,19 @@ use std::time::{Duration, Instant};
 /// the next one little, and a slow one costs few datagrams.
 const ASK_PAUSE_MIN: Duration = Duration::from_millis(5);
 
+/// How much later than this instance another one may find an outage over: the default interval of
+/// the checks. Until then, the earlier connections that wait there cannot move.
+const RECOVERY_SPREAD: Duration = Duration::from_secs(2);
+
+fn milliseconds(span: Duration) -> u32 {
+    u32::try_from(span.as_millis()).unwrap_or(u32::MAX)
+}
+
 impl Join {
     /// When a look ends, whatever is still ahead. A connected client waits a second, of which the
-    /// last look leaves [`ASK_TIMEOUT`] for passing.
+    /// last look leaves [`ASK_TIMEOUT`] for passing. At the first look, that second begins anew
+    /// whenever an earlier connection has left, for up to half of `join_timeout`. The client's
+    /// acceptance would drop the messages that still wait, and behind a plain proxy they arrive.
     ///
     /// One that has published and closed waits between half and all of `join_timeout`, in step with
     /// its arrival. Where logins take longer than a sensor's values are apart, they then keep their
@@ -26,10 +36,11 @@ impl Join {
         if look.attempt.is_some() {
             return look.since + FAILED_AFTER.saturating_sub(ASK_TIMEOUT);
         }
-        if self.client != ClientState::Published {
-            return usual;
-        }
         let step = self.settings.join_timeout / 2;
+        if self.client != ClientState::Published {
+            return usual
+                .max((usual + Duration::from_millis(look.moved_ms.into())).min(look.since + step));
+        }
         let steps = (look.since - self.arrived).as_nanos().checked_div(step.as_nanos());
         let steps = steps.and_then(|steps| u32::try_from(steps).ok()).unwrap_or(0);
         usual.max(self.arrived + step * (steps.min(4) + 2))
@@ -83,13 +94,21 @@ impl<P: Surroundings> Step<'_, P> {
 /// As the later connection.
 impl<P: Surroundings> Step<'_, P> {
     pub(super) fn look(&mut self, attempt: Option<Attempt>) -> Action {
-        self.enter(State::Looking(Look { since: self.now, attempt }), Task::Look)
+        let all_up_at = self.pool.outage().ended_at.map_or(self.now, |at| at + RECOVERY_SPREAD);
+        let moved_ms = milliseconds(all_up_at.saturating_duration_since(self.now));
+        let look = Look { since: self.now, lead: None, moved_ms, attempt };
+        self.enter(State::Looking(look), Task::Look)
     }
 
-    pub(super) fn looked(&mut self, look: Look, turn: OrderTurn) -> Action {
+    pub(super) fn looked(&mut self, mut look: Look, turn: OrderTurn) -> Action {
         match (turn, look.attempt) {
             (OrderTurn::Superseded, _) => self.break_off(Outcome::Superseded),
-            (OrderTurn::AfterEarlier, _) => {
+            (OrderTurn::AfterEarlier(lead), _) => {
+                if look.lead.is_some_and(|former| lead.is_below(former)) {
+                    look.moved_ms = look.moved_ms.max(milliseconds(self.now - look.since));
+                    look.lead = None;
+                }
+                look.lead.get_or_insert(lead);
                 let pause = ((self.now - look.since) / 4).clamp(ASK_PAUSE_MIN, ASK_TIMEOUT);
                 self.enter(State::BetweenLooks { look, until: self.now + pause }, Task::Sleep)
             }

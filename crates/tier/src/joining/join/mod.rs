@@ -50,6 +50,7 @@ use super::stops::TurnTicket;
 use crate::balance::{SILENT_AFTER, WAIT_MAX};
 use crate::endpoint::EndpointId;
 use crate::health::unserved::UnservedCause;
+use crate::joining::order::Lead;
 use std::time::{Duration, Instant};
 
 /// How long a client waits when nothing is eligible, because a first probe may be about to succeed.
@@ -93,6 +94,10 @@ enum State {
 #[derive(Clone, Copy, Debug)]
 struct Look {
     since: Instant,
+    /// The lead of the earliest connection that is still ahead.
+    lead: Option<Lead>,
+    /// How long after `since` the line has last moved, or may still have to begin.
+    moved_ms: u32,
     /// `None` before the pick. The second look comes just before the CONNECT.
     attempt: Option<Attempt>,
 }

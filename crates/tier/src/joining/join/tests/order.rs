@@ -11,11 +11,15 @@ fn among_others(settings: JoinSettings) -> Play {
     play
 }
 
+fn behind(lead_ms: u32) -> Input {
+    Input::Looked(OrderTurn::of_answer(Some(lead_ms), ms(3)))
+}
+
 /// Finds an earlier connection at each question, until the look ends.
 fn held_up(play: &mut Play) -> &mut Play {
     while play.is_looking() && play.task() != Some(Task::Pass) {
         let is_asking = play.task() == Some(Task::Look);
-        play.input(if is_asking { Input::Looked(OrderTurn::AfterEarlier) } else { Input::Timeout });
+        play.input(if is_asking { behind(5000) } else { Input::Timeout });
     }
     play
 }
@@ -30,6 +34,23 @@ fn a_connected_client_waits_a_second_at_each_look_and_then_passes_and_supersedes
     assert!(play.inputs.len() < 100, "the questions get rarer");
     assert_eq!(play.until_end().pool.notices.last(), Some(&JoinNotice::Accepted));
     assert_eq!((play.join.attempts(), play.reports[0].took), (1, ms(0)));
+}
+
+#[test]
+fn a_connected_client_waits_for_as_long_as_its_line_moves_but_at_most_ten_seconds() {
+    // An earlier connection leaves every 400 ms. A lead that falls by less than the round trip may
+    // be that of the same connection.
+    for (leaving, fall_ms, expected_ms) in
+        [(10, 300, 5000..=5200), (100, 300, 10_000..=10_000), (1, 4, 1000..=1000)]
+    {
+        let mut play = among_others(DEFAULTS);
+        while play.is_looking() {
+            let left = u32::try_from(play.elapsed().as_millis() / 400).unwrap().min(leaving);
+            let is_asking = play.task() == Some(Task::Look);
+            play.input(if is_asking { behind(50_000 - left * fall_ms) } else { Input::Timeout });
+        }
+        assert!(expected_ms.contains(&play.elapsed().as_millis()), "{:?}", play.elapsed());
+    }
 }
 
 #[test]

@@ -42,7 +42,7 @@ impl Sequence {
             }
             Action::Begin(Task::Sleep) => vec![],
             Action::Begin(Task::Look) => {
-                [OrderTurn::Free, OrderTurn::AfterEarlier, OrderTurn::AfterLater]
+                [OrderTurn::Free, OrderTurn::of_answer(Some(500), ms(1)), OrderTurn::AfterLater]
                     .map(Input::Looked)
                     .into()
             }
