@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Builds the Debian package: ./scripts/build-deb.sh [--binary FILE] [--out FOLDER]
+# Builds the Debian package: ./scripts/build-deb.sh [--binary FILE] [--out FOLDER] [--no-licenses]
 #
 # Needs only dpkg-deb besides cargo. The package neither enables nor starts the service, which has no brokers yet. It only
 # depends on the libraries of the binary; a static binary (--binary with that of build-image.sh) needs none.
+# --no-licenses leaves out the licences of the libraries, which need Cargo. Do not release such a package.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib/common.sh
@@ -11,12 +12,14 @@ cd "$(dirname "$0")/.."
 . scripts/package/architecture.sh
 
 binary=""
+licenses=yes
 out=${CARGO_TARGET_DIR:-target}/debian
 while [ $# -gt 0 ]; do
     case $1 in
     --binary) binary=$2 && shift 2 ;;
     --out) out=$2 && shift 2 ;;
-    *) sed -n 2,5p "$0" >&2 && exit 64 ;;
+    --no-licenses) licenses=no && shift ;;
+    *) sed -n 2,6p "$0" >&2 && exit 64 ;;
     esac
 done
 need dpkg-deb=dpkg objdump=binutils python3=python3
@@ -63,7 +66,7 @@ install -D -m 0644 deploy/needrestart/tidegate.conf "$root$needrestart"
 # README, manual, examples, alert rules and the dashboard.
 documents=$root/usr/share/doc/tidegate
 python3 scripts/package/package-files.py "$documents"
-python3 scripts/package/licenses.py "$documents/licenses" ${rust_target:+"$rust_target"}
+if [ "$licenses" = yes ]; then python3 scripts/package/licenses.py "$documents/licenses" ${rust_target:+"$rust_target"}; fi
 {
     printf 'The licences of the libraries in tidegate are in /usr/share/doc/tidegate/licenses. Its own licence follows.\n\n'
     cat LICENSE
@@ -80,7 +83,8 @@ Section: net
 Priority: optional
 Installed-Size: $(du -ks "$root" | cut -f1)
 ${depends:+$depends
-}Description: clustered load balancer for MQTT
+}Recommends: ca-certificates
+Description: clustered load balancer for MQTT
  Several instances find the brokers by DNS, tell each other what they see and
  balance as one: each new client goes to the broker with the fewest
  connections over the whole tier.

@@ -24,6 +24,8 @@ pub mod admin;
 mod closing;
 // The tier's own name.
 mod name_server;
+// The tier's own certificate.
+mod acme;
 // What is in force.
 mod running;
 // The configuration.

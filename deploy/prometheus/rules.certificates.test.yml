@@ -38,8 +38,8 @@ tests:
             exp_annotations:
               summary: "the certificate of listener mqtts expires in 18h 0m 0s"
               description: >-
-                Replace the files on all instances; tidegate reads them without a reload. The alert stays until no instance uses the old
-                certificate.
+                Replace the files on all instances; tidegate reads them without a reload. For a certificate of [acme], `tidegate top` shows why it
+                is not renewed. The alert stays until no instance uses the old certificate.
               page: http://a:9090/#listeners
               manual: docs/certificates.md#renewal
               runbook_url: https://git.example.com/tidegate/docs/certificates.md#renewal
@@ -57,3 +57,21 @@ tests:
       - expr: 'sum by (alertname, severity) (ALERTS{alertstate="firing"})'
         eval_time: 77d
         exp_samples: [{labels: '{alertname="TidegateCertificateExpires",severity="warning"}', value: 1}]
+  # Automatic certificates of 90, 64 and 45 days begin with a third left. Even a renewal that is two days late fires no alert.
+  - interval: 1h
+    input_series:
+      - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x48'}
+      - series: 'tidegate_certificate_not_before_timestamp_seconds{instance="a:9090",listener="mqtts",certificate="CN=90"}'
+        values: '-5184000+0x48'
+      - series: 'tidegate_certificate_expiry_timestamp_seconds{instance="a:9090",listener="mqtts",certificate="CN=90"}'
+        values: '2592000+0x48'
+      - series: 'tidegate_certificate_not_before_timestamp_seconds{instance="a:9090",listener="mqtts",certificate="CN=64"}'
+        values: '-3686400+0x48'
+      - series: 'tidegate_certificate_expiry_timestamp_seconds{instance="a:9090",listener="mqtts",certificate="CN=64"}'
+        values: '1843200+0x48'
+      - series: 'tidegate_certificate_not_before_timestamp_seconds{instance="a:9090",listener="mqtts",certificate="CN=45"}'
+        values: '-2592000+0x48'
+      - series: 'tidegate_certificate_expiry_timestamp_seconds{instance="a:9090",listener="mqtts",certificate="CN=45"}'
+        values: '1296000+0x48'
+    promql_expr_test:
+      - {expr: 'ALERTS', eval_time: 2d}

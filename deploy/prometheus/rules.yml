@@ -172,8 +172,8 @@ groups:
             the certificate of listener {{ $labels.listener }} {{ if lt $value 0.0 }}has expired: clients refuse it{{ else }}expires in
             {{ $value | humanizeDuration }}{{ end }}
           description: >-
-            Replace the files on all instances; tidegate reads them without a reload. The alert stays until no instance uses the old
-            certificate.
+            Replace the files on all instances; tidegate reads them without a reload. For a certificate of [acme], `tidegate top` shows why it
+            is not renewed. The alert stays until no instance uses the old certificate.
           page: &listeners >-
             {{ with printf `up{job="tidegate",namespace=%q} == 1` $labels.namespace | query | sortByLabel "instance"
             }}http://{{ (first .).Labels.instance }}/#listeners{{ end }}
@@ -625,6 +625,22 @@ groups:
           runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       # Certificates and address lists.
+
+      - alert: TidegateAcmeFailing
+        # A later attempt often succeeds, so the tier gets 15 minutes. With `for`, each change of the error would begin that time again.
+        expr: |
+          max by (namespace, error) (tidegate_acme_failed_attempts > 0)
+          and on (namespace) max by (namespace) (tidegate_acme_failed_attempts offset 15m) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "the tier gets no certificate from its CA: {{ $labels.error }}, after {{ $value }} failed attempt(s)"
+          description: >-
+            {{ with printf `max(tidegate_acme_next_attempt_timestamp_seconds{namespace=%q}) > 0` $labels.namespace | query
+            }}The next attempt is at {{ first . | value | humanizeTimestamp }}. {{ end }}`tidegate top` shows the whole error. Fix its
+            cause, and run `tidegate renew`. A certificate that the tier has stays in use until it expires.
+          page: *listeners
+          manual: docs/acme.md#when-an-order-fails
+          runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/acme.md#when-an-order-fails{{ end }}'
 
       - alert: TidegateClientCaExpires
         expr: |

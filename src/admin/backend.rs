@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::time::{Duration, Instant};
+use tidegate_api::acme::{AcmeView, RenewalRefusal};
 use tidegate_api::bans::{BanChange, BanError, BanOrder, BanView};
 use tidegate_api::client_query::{ClientQuery, ClientSelector};
 use tidegate_api::clients::ClientsView;
@@ -51,6 +52,12 @@ pub trait AdminBackend: Send + Sync + 'static {
 
     /// The tier's own name.
     fn own_name(&self) -> NameView;
+
+    /// The certificate that the tier gets by itself.
+    fn acme(&self) -> AcmeView;
+
+    /// Has this instance order a certificate now. [`Self::acme`] shows the result.
+    fn renew(&self, is_leaked: bool) -> Result<(), RenewalRefusal>;
 
     /// All listeners, sorted by name.
     fn listeners(&self) -> Vec<ListenerView>;

@@ -170,6 +170,8 @@ pub(super) async fn respond(
         Route::Members => json(StatusCode::OK, &json!(backend.members())),
         Route::LevelInstances => reconnects::level_instances(backend, request, peer).await,
         Route::Name => json(StatusCode::OK, &backend.own_name()),
+        Route::Acme => json(StatusCode::OK, &backend.acme()),
+        Route::Renew => renew(backend, request, peer),
         Route::Listeners => {
             json(StatusCode::OK, &json!(ListenersView { listeners: backend.listeners() }))
         }
@@ -204,13 +206,8 @@ pub(super) async fn respond(
         Route::Reload(member) => {
             reload(backend, member.as_deref(), request.uri.query(), peer).await
         }
-        Route::Clients | Route::Client(_) => {
-            let selector = match admitted.route {
-                Route::Client(selector) => Some(selector),
-                _ => None,
-            };
-            clients(api, selector.as_deref(), request).await
-        }
+        Route::Clients => clients(api, None, request).await,
+        Route::Client(selector) => clients(api, Some(&selector), request).await,
         Route::Kick(selector) => reconnects::kick(api, &selector, request, peer).await,
         Route::Empty(address) => reconnects::empty(api, &address, request, peer).await,
         Route::Level(name) => reconnects::level(api, &name, request, peer).await,
@@ -276,6 +273,19 @@ pub(super) fn matching_events(backend: &dyn AdminBackend, query: EventQuery) -> 
     events.retain(|event| event.at_ms >= query.since);
     query.shorten(&mut events, |event| &event.text);
     events
+}
+
+fn renew(backend: &dyn AdminBackend, request: &Parts, peer: SocketAddr) -> ApiReply {
+    let leaked = match request.uri.query().unwrap_or("") {
+        "" => false,
+        "leaked" => true,
+        _ => return failure(StatusCode::BAD_REQUEST, "the query is not leaked", &["?leaked"]),
+    };
+    if let Err(refusal) = backend.renew(leaked) {
+        return failure(StatusCode::CONFLICT, &refusal.to_string(), &[]);
+    }
+    tracing::info!(%peer, leaked, "operator renews the certificate");
+    json(StatusCode::OK, &backend.acme())
 }
 
 fn log(backend: &dyn AdminBackend, level: &str, request: &Parts, peer: SocketAddr) -> ApiReply {

@@ -9,12 +9,12 @@ use crate::admin::instance::InstanceBackend;
 use crate::admin::members::serve_members;
 use crate::admin::problem_log::log_problems;
 use crate::config::Config;
-use crate::name_server::{NameServer, NameSocket, NameSources};
 use crate::process::admin_server::AdminServer;
 use crate::process::control_loop::{ChangeLoop, ControlLoop, Shutdown};
 use crate::process::handover::OldProcess;
 use crate::process::listener_set::{ListenerSet, PreparedListeners};
 use crate::process::reload::{ReloadCounts, Reloader};
+use crate::process::side_servers::{SideServers, SideSockets, SideSources};
 use crate::process::signals::{ReceivedSignals, SignalHandlers};
 use crate::process::systemd::service::{self, ReloadSocket};
 use crate::process::upgrade::takeover;
@@ -66,7 +66,7 @@ pub(crate) struct Control {
     /// The old process, which serves until this one does, and the gossip socket inherited from it.
     pub(crate) old_process: Option<OldProcess>,
     pub(crate) gossip: Option<UdpSocket>,
-    pub(crate) name_sockets: Vec<Arc<NameSocket>>,
+    pub(crate) side_sockets: SideSockets,
     /// The bound listeners, which start to accept once there are pools.
     pub(crate) prepared: PreparedListeners,
     pub(crate) listeners: ListenerSet,
@@ -121,7 +121,7 @@ impl Control {
             }
         };
         runtime.block_on(async {
-            match self.build().await {
+            match Box::pin(self.build()).await {
                 Err(error) => {
                     report.send(Err(error)).ok();
                 }
@@ -144,7 +144,7 @@ impl Control {
         let (tasks, cluster_tasks) = (assembly.pool_deps.tasks.clone(), Tasks::default());
         let signals = ReceivedSignals::start(self.handlers.take(), &tasks);
         let takes_over = self.old_process.is_some();
-        let (joined, names) = tokio::select! {
+        let (joined, side) = tokio::select! {
             biased;
             // A process that took over only to drain would leave no instance.
             () = signals.stops(1), if takes_over => return Err(StartError::Stopped),
@@ -196,7 +196,7 @@ impl Control {
             pools,
             pool_deps: assembly.pool_deps,
             tier,
-            names,
+            side,
             counts: ReloadCounts::register(&self.metrics),
         };
         Ok(ControlLoop {
@@ -215,8 +215,13 @@ impl Control {
         &mut self,
         assembly: &Assembly,
         tasks: &Tasks,
-    ) -> Result<(Joined, NameServer), StartError> {
-        let Assembly { config, pools, goodbyes, .. } = assembly;
+    ) -> Result<(Joined, SideServers), StartError> {
+        let Assembly { config, pools, pool_deps, metrics, phase, goodbyes, .. } = assembly;
+        let path = self.file.as_ref().map(|(path, _)| path.as_path());
+        let is_upgrade = self.old_process.is_some();
+        let first = takeover::first_certificate(config, path, &self.prepared, is_upgrade);
+        self.listeners.certificate = first.map_err(|why| StartError::Lockouts(vec![why]))?;
+        pools.acme().served.send_replace(self.listeners.certificate.clone());
         assembly.start_pools();
         let taking = takeover::take_over(
             self.old_process.take(),
@@ -228,13 +233,15 @@ impl Control {
         let (old_process, inherited) = taking.await?;
         self.old_process = old_process;
         assembly.predecessors.inherit(inherited.predecessors);
-        let file = OrderFile::of(config, self.file.as_ref().map(|(path, _)| path.as_path()));
-        let read = file.as_ref().map(|file| file.read(self.old_process.is_some()));
+        let file = OrderFile::of(config, path);
+        let read = file.as_ref().map(|file| file.read(is_upgrade));
         let (mut stored, unreadable) = read.unwrap_or_default();
         stored.orders.extend(inherited.orders);
         let orders = Orders::new(&config.instance.name, Vec::new(), system_clock());
         orders.restore(stored);
-        let names = self.start_name_server(pools, &assembly.pool_deps)?;
+        let side = SideSources { pools, pool_deps, metrics, phase };
+        let names = side.start_names(&self.limits.connection_limit, &self.side_sockets);
+        let names = names.map_err(StartError::Thread)?;
         let link = assembly.cluster_link(orders);
         let members = self.old_process.is_some().then_some(inherited.members);
         let tier = assembly.join_tier(&link, self.gossip.take(), members, tasks).await?;
@@ -244,24 +251,9 @@ impl Control {
             self.metrics.collector(Box::new(StoreErrorCollector(failures.clone())));
             failures
         });
-        Ok((Joined { link, tier, store_state }, names))
-    }
-
-    fn start_name_server(
-        &self,
-        pools: &PoolSet,
-        pool_deps: &PoolDependencies,
-    ) -> Result<NameServer, StartError> {
-        let sources = NameSources {
-            active_config: pool_deps.active_config.clone(),
-            pools: pools.clone(),
-            metrics: self.metrics.clone(),
-            connection_limit: Arc::clone(&self.limits.connection_limit),
-            phase: self.phase.subscribe(),
-        };
-        let mut names = NameServer::start(sources, &pool_deps.tasks);
-        names.serve(self.name_sockets.clone()).map_err(StartError::Thread)?;
-        Ok(names)
+        let mut side = SideServers { names, acme: side.start_acme(&tier, path) };
+        side.serve(std::mem::take(&mut self.side_sockets)).map_err(StartError::Thread)?;
+        Ok((Joined { link, tier, store_state }, side))
     }
 
     /// Starts the tasks that watch the memory, the old processes, the metrics and the configuration

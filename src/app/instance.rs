@@ -6,10 +6,10 @@ use super::start::{Signals, StartError};
 use crate::admin;
 use crate::admin::instance::views;
 use crate::config::Config;
-use crate::name_server;
 use crate::process::handover::OldProcess;
 use crate::process::host;
 use crate::process::listener_set::{self, ListenerError, ListenerSet};
+use crate::process::side_servers::SideSockets;
 use crate::process::systemd::fd_store::FdStore;
 use crate::process::systemd::service;
 use crate::release::{self, VERSION};
@@ -68,7 +68,7 @@ impl Instance {
         let admin = admin_socket.local_addr().map_err(StartError::Thread)?;
         let cluster = config.cluster.as_ref();
         let gossip = cluster.and_then(|cluster| inherited.gossip(cluster.bind));
-        let name_sockets = name_server::prepare(config, &[], |bind| inherited.name_server(bind))?;
+        let side_sockets = SideSockets::default().prepare(config, inherited)?;
 
         let drain = CancellationToken::new();
         let stop = CancellationToken::new();
@@ -90,7 +90,7 @@ impl Instance {
             admin_socket,
             old_process,
             gossip,
-            name_sockets,
+            side_sockets,
             prepared,
             listeners: ListenerSet::new(
                 workers,

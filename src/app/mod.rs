@@ -8,6 +8,7 @@ mod control;
 mod instance;
 mod start;
 
+pub use crate::acme::ChallengeBindError;
 pub use crate::name_server::NameBindError;
 pub use crate::running::phase::InstancePhase;
 pub use instance::Instance;

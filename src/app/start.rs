@@ -1,9 +1,9 @@
 //! The parameters of an instance beside its configuration, and why it may fail to start.
 
 use crate::admin;
-use crate::name_server::NameBindError;
 use crate::process::handover::HandoverError;
 use crate::process::listener_set::ListenerError;
+use crate::process::side_servers::SideBindError;
 use crate::process::signals::SignalHandlers;
 use std::io;
 use std::path::PathBuf;
@@ -26,9 +26,9 @@ pub enum StartError {
     /// The admin API's address cannot be bound.
     #[error(transparent)]
     AdminBind(#[from] admin::AdminBindError),
-    /// An address of the name server cannot be bound.
+    /// An address of the name server, or one for the challenges of a CA, cannot be bound.
     #[error(transparent)]
-    NameBind(#[from] NameBindError),
+    SideBind(#[from] SideBindError),
     /// The cluster's socket or keys cannot be used.
     #[error("cluster")]
     Cluster(#[source] Box<tidegate_gossip::ClusterError>),

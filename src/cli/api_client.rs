@@ -2,6 +2,7 @@
 //! its refusals in the words of the command line.
 
 use super::http::{self, DEADLINE, HttpError};
+use crate::config::{System, server_trust};
 use http_body_util::Empty;
 use hyper::body::Bytes;
 use hyper::header::{ACCEPT, AUTHORIZATION, HeaderValue};
@@ -15,6 +16,7 @@ use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tidegate_api::acme::AcmeView;
 use tidegate_api::bans::{BannedView, BansView};
 use tidegate_api::client_query::{ID_BYTES, beginning};
 use tidegate_api::clients::{ClientsView, client_path};
@@ -254,6 +256,17 @@ impl Client {
         self.request(Method::GET, "/api/v1/name")
     }
 
+    /// `GET /api/v1/acme`
+    pub fn acme(&self) -> Requested<AcmeView> {
+        self.request(Method::GET, "/api/v1/acme")
+    }
+
+    /// `POST /api/v1/acme/renew`
+    pub fn renew(&self, is_leaked: bool) -> Requested<AcmeView> {
+        let query = if is_leaked { "?leaked" } else { "" };
+        self.request(Method::POST, &format!("/api/v1/acme/renew{query}"))
+    }
+
     /// `GET /api/v1/pools/NAME`
     pub fn pool(&self, name: &str) -> Requested<PoolView> {
         self.request(Method::GET, &format!("/api/v1/pools/{}", encoded(name)))
@@ -473,7 +486,7 @@ impl Client {
     /// `None`: the URL has http.
     fn tls(&self) -> Result<Option<Arc<ClientConfig>>, ClientError> {
         if self.is_https && self.tls.get().is_none() {
-            let loaded = http::tls_config(self.ca_file.as_deref());
+            let loaded = server_trust(&System, self.ca_file.as_deref());
             let loaded = loaded.map_err(ClientError::Authorities)?;
             self.tls.get_or_init(|| loaded);
         }

@@ -19,7 +19,7 @@ use tidegate_wire::network::Network;
 #[group(required = true, multiple = false)]
 struct BanTargetArgs {
     /// An address, or a range such as 203.0.113.0/24
-    #[arg(value_name = "CIDR")]
+    #[arg(value_name = "CIDR", value_parser = network_of)]
     network: Option<Network>,
     /// The common name of a verified client certificate, up to 128 bytes
     #[arg(long, value_name = "NAME", value_parser = |text: &str| BannedName::new(BannedField::CommonName, text))]
@@ -30,6 +30,10 @@ struct BanTargetArgs {
     /// A user name, up to 128 bytes
     #[arg(long, value_name = "NAME", value_parser = |text: &str| BannedName::new(BannedField::Username, text))]
     username: Option<BannedName>,
+}
+
+fn network_of(text: &str) -> Result<Network, String> {
+    text.parse().map_err(|error| format!("{error}; for a device, write --cn, --id or --username"))
 }
 
 enum BanTarget<'a> {

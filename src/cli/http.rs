@@ -1,6 +1,5 @@
 //! One blocking request over HTTP or HTTPS, with a deadline and a size limit.
 
-use crate::config::{System, files};
 use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited};
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
@@ -11,10 +10,8 @@ use hyper_util::rt::TokioExecutor;
 use rustls::ClientConfig;
 use std::error::Error;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_tls::{OutboundSettings, OutboundTls, TlsReport};
 
 /// From the DNS lookup to the last byte of the response.
 pub(super) const DEADLINE: Duration = Duration::from_secs(5);
@@ -32,19 +29,6 @@ pub(super) enum HttpError {
     Deadline,
     TooLong,
     Runtime(io::Error),
-}
-
-/// Verifies servers as a pool verifies its brokers: by the certificates in `ca_file`, or else by
-/// those of the system. The error says why there are none.
-pub(super) fn tls_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
-    let ca = ca_file.map(Path::to_owned);
-    let settings = OutboundSettings { ca, server_name: None, pair: None, verify: true };
-    let mut report = TlsReport::default();
-    match OutboundTls::load(&settings, &files(&System), &mut report) {
-        Some(tls) => Ok(tls.client_config()),
-        None if ca_file.is_none() => Err("this system has none".to_owned()),
-        None => Err(report.mistakes.first().map(ToString::to_string).unwrap_or_default()),
-    }
 }
 
 /// `tls`: for a URL with https.

@@ -24,6 +24,7 @@ mod orders;
 pub(crate) mod output;
 mod reload;
 mod remote;
+mod renew;
 mod report;
 mod service;
 mod top;
@@ -117,6 +118,8 @@ enum RemoteCommand {
     Name(name::NameArgs),
     /// Reload the configuration of one or all instances, and show what changed
     Reload(reload::ReloadArgs),
+    /// Order a new automatic certificate for the tier now
+    Renew(renew::RenewArgs),
     /// List client connections
     Clients(clients::ClientsArgs),
     /// Show which broker a client is on and why, or how its last connection ended
@@ -317,6 +320,7 @@ impl RemoteCommand {
             Self::Members(args) => remote::members(&args, admin),
             Self::Name(args) => name::name(&args, admin),
             Self::Reload(args) => return reload::reload(&args, admin),
+            Self::Renew(args) => renew::renew(&args, admin),
             Self::Clients(args) => clients::clients(&args, admin),
             Self::Why(args) => clients::why(&args, admin),
             Self::Kick(args) => clients::kick(&args, admin),

@@ -241,7 +241,9 @@ pub(super) fn status(args: &ViewArgs, global: &AdminArgs) -> anyhow::Result<()> 
     }
 }
 
-/// Why the instance is not ready: its phase, or the pools without an endpoint.
+const AWAITS_CERTIFICATE: &str = "it is asking the other instances for the certificate";
+
+/// Why the instance is not ready: its phase, its certificate, or the pools without an endpoint.
 fn status_obstacle(status: &StatusView) -> Option<String> {
     let outage = |OutageView { pool, for_s }: &OutageView| {
         let since = span(*for_s);
@@ -250,6 +252,7 @@ fn status_obstacle(status: &StatusView) -> Option<String> {
         )
     };
     (!status.ready).then(|| match status.phase.as_str() {
+        "ready" if status.awaits_certificate => AWAITS_CERTIFICATE.to_owned(),
         "ready" if !status.outages.is_empty() => {
             status.outages.iter().map(outage).collect::<Vec<_>>().join("; ")
         }
@@ -262,6 +265,7 @@ fn status_obstacle(status: &StatusView) -> Option<String> {
 fn readiness_obstacle(readiness: &ReadinessView) -> Option<String> {
     let pools = terminal_safe(&json!(readiness.pools_without_endpoint));
     (!readiness.ready).then(|| match readiness.phase.as_str() {
+        "ready" if readiness.awaits_certificate => AWAITS_CERTIFICATE.to_owned(),
         "ready" => format!("no broker is up in {pools}"),
         phase => format!("phase {phase}"),
     })

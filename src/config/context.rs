@@ -27,6 +27,8 @@ pub(super) struct ConfigContext<'a> {
     pub(super) valid_lists: RefCell<Vec<(ListKind, PathBuf)>>,
     /// What `tidegate_tls::check_listener` has found, by the key path of each TLS table.
     pub(super) served_names: RefCell<BTreeMap<String, Vec<ServedName>>>,
+    /// What `[acme]` orders, for the listeners that use it.
+    pub(super) acme: RefCell<Option<tidegate_tls::AcmeSubject>>,
 }
 
 /// What is collected while a file is read.
@@ -81,6 +83,7 @@ impl<'a> ConfigContext<'a> {
             declared: None,
             valid_lists: RefCell::default(),
             served_names: RefCell::default(),
+            acme: RefCell::default(),
         }
     }
 

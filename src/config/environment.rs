@@ -252,6 +252,22 @@ impl Environment for System {
     }
 }
 
+/// For HTTPS: verifies servers as a pool verifies its brokers, by the certificates in `ca_file` or
+/// else by those of the system. The error says why there are none.
+pub(crate) fn server_trust(
+    env: &dyn Environment,
+    ca_file: Option<&Path>,
+) -> Result<std::sync::Arc<rustls::ClientConfig>, String> {
+    let ca = ca_file.map(Path::to_owned);
+    let settings = tls::OutboundSettings { ca, server_name: None, pair: None, verify: true };
+    let mut report = tls::TlsReport::default();
+    match tls::OutboundTls::load(&settings, &files(env), &mut report) {
+        Some(loaded) => Ok(loaded.client_config()),
+        None if ca_file.is_none() => Err("this system has none".to_owned()),
+        None => Err(report.mistakes.first().map(ToString::to_string).unwrap_or_default()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::config::environment::*;

@@ -26,14 +26,15 @@ mod variables;
 
 pub use difference::{changed_queries, differences};
 pub use environment::{Environment, System, files};
-pub(crate) use environment::{PARSED_CRLS, within_limit};
+pub(crate) use environment::{PARSED_CRLS, server_trust, within_limit};
 pub use error::{ConfigError, ConfigErrors};
 pub use key::{Declaration, KeyDefault, ValueForm};
+pub(crate) use resolve::acme::{ACME_NAMES_MAX, acme_name};
 pub(crate) use resolve::capacity::reserved;
 pub use settings::{
-    AccessLog, AdminSettings, AdminTls, AdminToken, BanSettings, Config, DrainSettings,
-    InstanceSettings, LogSettings, NameServerSettings, PoolConfig, TenantCa, TicketMode,
-    TlsSettings,
+    AccessLog, AcmeSettings, AdminSettings, AdminTls, AdminToken, BanSettings, Config,
+    DrainSettings, InstanceSettings, LogSettings, NameServerSettings, PoolConfig, TenantCa,
+    TicketMode, TlsSettings,
 };
 
 use context::{ConfigContext, Findings};

@@ -5,7 +5,7 @@ use super::secrecy::without_queries;
 use hickory_proto::rr::Name;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +44,8 @@ pub struct Config {
     pub cluster: Option<cluster::Settings>,
     /// `[name_server]`; `None`: this instance answers no queries, and is in no answer.
     pub name_server: Option<NameServerSettings>,
+    /// `[acme]`; `None`: all certificates come from files.
+    pub acme: Option<AcmeSettings>,
     /// `[tls]`
     pub tls: TlsSettings,
     /// `[[listeners]]`, at least one.
@@ -255,6 +257,25 @@ impl TlsSettings {
             (TicketMode::Off, _) => TicketKeys::Off,
         }
     }
+}
+
+/// `[acme]`
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AcmeSettings {
+    /// `directory`, `names` and `key_type`.
+    pub subject: tls::AcmeSubject,
+    /// `ca_file`: verifies the CA's own server; default the CAs of the system.
+    pub ca_file: Option<PathBuf>,
+    /// `bind`, default [`Self::DEFAULT_BIND`].
+    pub bind: Vec<SocketAddr>,
+}
+
+impl AcmeSettings {
+    /// The CA only connects to port 80 (RFC 8555 §8.3).
+    pub const DEFAULT_BIND: [SocketAddr; 2] = [
+        SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 80),
+        SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 80),
+    ];
 }
 
 /// `[name_server]`

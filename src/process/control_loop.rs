@@ -107,6 +107,8 @@ impl ChangeLoop {
     async fn run(&mut self, mut signals: ReceivedSignals) -> Replaced {
         let Self { listeners, admin, requests, reloader, upgrader } = self;
         let mut accepts = true;
+        let mut certificates = reloader.pools.acme().served.subscribe();
+        certificates.mark_changed();
         loop {
             // A failed upgrade may have started another server.
             reloader.files.admin = admin.handle.shared_settings();
@@ -118,11 +120,17 @@ impl ChangeLoop {
                     (upgrader.socket, accepts) = (None, false);
                     continue;
                 }
+                Ok(()) = certificates.changed() => {
+                    listeners.certificate.clone_from(&certificates.borrow());
+                    listeners.serve_certificate();
+                    listeners.store_in_systemd();
+                    continue;
+                }
                 never = reloader.files.run() => match never {},
                 Some(request) = requests.recv() => Some(request),
                 stream = upgrader.accept() => {
                     let handed_over = tokio::select! {
-                        result = upgrader.hand_over(stream, listeners, admin, &mut reloader.names, requests) => result,
+                        result = upgrader.hand_over(stream, listeners, admin, &mut reloader.side, requests) => result,
                         never = reloader.files.run() => match never {},
                     };
                     match handed_over {

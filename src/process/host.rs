@@ -158,6 +158,9 @@ pub fn foreign_addresses(config: &Config) -> Vec<HostFinding> {
     let names = config.name_server.iter().flat_map(|settings| &settings.bind);
     let names = names.map(|bind| ("name_server.bind", *bind));
     let all = listeners.chain([("admin.bind", config.admin.bind)]).chain(gossip).chain(names);
+    let of_acme = config.acme.iter().flat_map(|settings| &settings.bind);
+    let of_acme = of_acme.filter(|bind| !bind.ip().is_unspecified());
+    let all = all.chain(of_acme.map(|bind| ("acme.bind", *bind)));
     let finding = |(key, bind): (&str, SocketAddr)| {
         // Any port, because a running instance has the configured one.
         let mut trial = bind;

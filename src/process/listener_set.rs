@@ -3,14 +3,20 @@
 //! A socket belongs to its address: while a listener keeps its address, clients in the socket's
 //! queue are kept, even if the listener's name changes. Reading order: [`prepare`], which may fail
 //! and changes nothing, then [`ListenerSet::commit`], which does not fail.
+//!
+//! The sockets of a listener that awaits the certificate of `[acme]` are bound but do not listen,
+//! so its clients are refused and try another instance. Some give up for good after a failed
+//! handshake.
 
 use super::handover::{InheritedSockets, OutgoingSockets, SocketRole};
 use super::systemd::fd_store::FdStore;
 use crate::config::{Config, Environment as _, PARSED_CRLS, System, files};
+use crate::running::acme_exchange::ServedCertificate;
 use crate::running::contexts::{ContextDependencies, tenants_by_pool};
 use crate::running::listeners::{ActiveListener, ActiveListeners};
 use crate::running::pool_set::PoolSet;
 use arc_swap::ArcSwap;
+use socket2::SockRef;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -199,7 +205,9 @@ impl PreparedTls {
                 store
             }
         };
-        log_certificates(&store.contents());
+        if !store.awaits_certificate() {
+            log_certificates(&store.contents());
+        }
         store
     }
 }
@@ -219,6 +227,14 @@ pub(crate) fn log_certificates(contents: &tls::IdentitySummary) {
 }
 
 impl PreparedListeners {
+    /// The name of a listener with `acme` that has inherited sockets at which clients are served.
+    pub(crate) fn inheriting_with_acme(&self) -> Option<&str> {
+        let mut with_acme = self.0.iter().filter(|listener| listener.settings.has_acme());
+        let found =
+            with_acme.find(|listener| listener.bound.iter().flatten().any(|it| is_listening(it)));
+        found.map(|listener| listener.settings.name.as_str())
+    }
+
     pub(crate) fn addrs(&self, before: &[ActiveListener]) -> Vec<SocketAddr> {
         let addr = |prepared: &PreparedListener| match (&prepared.bound, prepared.kept) {
             (Some(sockets), _) => address(sockets, &prepared.settings),
@@ -226,6 +242,10 @@ impl PreparedListeners {
         };
         self.0.iter().map(addr).collect()
     }
+}
+
+fn is_listening(socket: &TcpListener) -> bool {
+    SockRef::from(socket).is_listener().unwrap_or(true)
 }
 
 fn address(sockets: &[Arc<TcpListener>], settings: &Settings) -> SocketAddr {
@@ -241,6 +261,8 @@ pub(crate) struct ListenerSet {
     pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) stop_accepting: CancellationToken,
     pub(crate) active: ActiveListeners,
+    /// The latest certificate of `[acme]`.
+    pub(crate) certificate: Option<ServedCertificate>,
     open: Vec<OpenListener>,
     banned: Arc<BannedAddresses>,
     abuse_tracker: Arc<AbuseTracker>,
@@ -251,7 +273,8 @@ struct OpenListener {
     sockets: Vec<Arc<TcpListener>>,
     limits: Arc<ListenerLimits>,
     contexts: Contexts,
-    stop: CancellationToken,
+    /// Ends the accept loops. `None`: the listener awaits its certificate, and has none.
+    stop: Option<CancellationToken>,
 }
 
 impl ListenerSet {
@@ -279,6 +302,7 @@ impl ListenerSet {
             connection_limit,
             stop_accepting,
             active,
+            certificate: None,
             open: Vec::new(),
             banned: Arc::default(),
             abuse_tracker: Arc::default(),
@@ -324,29 +348,21 @@ impl ListenerSet {
             };
             let contexts = shared.contexts(&settings, store.as_ref());
             let kept = prepared.kept.and_then(|kept| Some((kept, open[kept].take()?)));
-            let (addr, open_listener) = if let Some((kept, open)) = kept {
+            let (addr, open_listener) = if let Some((kept, mut open)) = kept {
+                if store.as_ref().is_some_and(|store| store.awaits_certificate()) {
+                    open.await_certificate();
+                }
                 open.change(contexts, &before[kept].settings, &settings);
                 (before[kept].addr, open)
             } else {
                 let sockets = prepared.bound.unwrap_or_default();
                 let addr = address(&sockets, &settings);
-                tracing::info!(listener = %settings.name, %addr, workers = self.worker_slots.len(), "listening");
-                if let Some(access_list) = &prepared.moved_lists {
-                    // Before the first client, because the files may be other ones.
-                    access_list.replace_lists(prepared.lists.clone());
-                }
-                (addr, self.start_accepting(sockets, contexts, &settings, prepared.moved_lists))
+                (addr, self.open_listener(sockets, contexts, &settings, prepared.moved_lists))
             };
             let access_list = Arc::clone(open_listener.limits.access_list());
             access_list.replace_lists(prepared.lists);
             self.open.push(open_listener);
             active.push(ActiveListener { settings, addr, store, access_list });
-        }
-        for (gone, active) in open.into_iter().zip(before.iter()) {
-            if let Some(gone) = gone {
-                tracing::info!(listener = %active.settings.name, addr = %active.addr, "listener closed");
-                gone.stop.cancel();
-            }
         }
         let names: Vec<_> = active.iter().map(|active| active.settings.name.as_str()).collect();
         self.metrics.listeners.retain(&names);
@@ -355,7 +371,40 @@ impl ListenerSet {
             settings.any(|settings| settings.name == *listener && settings.has_rule(rule, pool))
         });
         self.active.replace(active);
+        self.serve_certificate();
+        for (gone, active) in open.into_iter().zip(before.iter()) {
+            if let Some(gone) = gone {
+                tracing::info!(listener = %active.settings.name, addr = %active.addr, "listener closed");
+                gone.stop_accepting();
+            }
+        }
         PARSED_CRLS.forget_unused();
+    }
+
+    /// Gives [`Self::certificate`] to the listeners that it is for, and starts each listener that
+    /// awaits none.
+    pub(crate) fn serve_certificate(&mut self) {
+        let active = self.active.load_full();
+        for (open, ActiveListener { settings, addr, store, .. }) in
+            self.open.iter_mut().zip(active.iter())
+        {
+            if let (Some(store), Some(served)) = (store, &self.certificate)
+                && store.install(&served.subject, &served.certificate)
+            {
+                log_certificates(&store.contents());
+            }
+            if open.stop.is_some() || store.as_ref().is_some_and(|it| it.awaits_certificate()) {
+                continue;
+            }
+            let listener = &settings.name;
+            let mut sockets = open.sockets.iter();
+            if let Err(error) = sockets.try_for_each(|socket| listener::listen(socket, settings)) {
+                tracing::error!(%listener, %addr, %error, "cannot listen; free the port, and reload");
+                continue;
+            }
+            tracing::info!(%listener, %addr, workers = self.worker_slots.len(), "listening");
+            open.accept(&self.workers, &self.stop_accepting);
+        }
     }
 
     pub(crate) const fn banned(&self) -> &Arc<BannedAddresses> {
@@ -371,14 +420,15 @@ impl ListenerSet {
     /// sockets from systemd.
     pub(crate) fn store_in_systemd(&mut self) {
         let active = self.active.load();
-        let open = self.open.iter().zip(active.iter());
+        let open = self.open.iter().zip(active.iter()).filter(|(open, _)| open.stop.is_some());
         let sockets = open.map(|(open, active)| (active.addr, &open.sockets[..]));
         self.store.keep(sockets);
     }
 
     pub(crate) fn copy_sockets_to(&self, outgoing: &mut OutgoingSockets) -> io::Result<()> {
         for (open, active) in self.open.iter().zip(self.active.load().iter()) {
-            for socket in &open.sockets {
+            // A new process that fails may have made a socket listen, which nobody would serve.
+            for socket in open.sockets.iter().filter(|socket| is_listening(socket)) {
                 outgoing.add(SocketRole::Listener, active.settings.bind, socket)?;
             }
         }
@@ -388,7 +438,7 @@ impl ListenerSet {
     /// Stops accepting until [`Self::resume`].
     pub(crate) fn pause(&self) {
         for open in &self.open {
-            open.stop.cancel();
+            open.stop_accepting();
         }
     }
 
@@ -397,16 +447,9 @@ impl ListenerSet {
     }
 
     pub(crate) fn resume(&mut self) {
-        for open in &mut self.open {
-            for socket in &mut open.sockets {
-                // Accept loops that are still ending use the old descriptor, and epoll accepts each
-                // descriptor only once.
-                if let Ok(copy) = socket.try_clone() {
-                    *socket = Arc::new(copy);
-                }
-            }
-            open.stop = self.stop_accepting.child_token();
-            self.workers.listen(&open.sockets, &open.limits, &open.contexts, &open.stop);
+        for open in self.open.iter_mut().filter(|open| open.stop.is_some()) {
+            open.copy_sockets();
+            open.accept(&self.workers, &self.stop_accepting);
         }
     }
 
@@ -432,7 +475,7 @@ impl ListenerSet {
         self.open.clear();
     }
 
-    fn start_accepting(
+    fn open_listener(
         &self,
         sockets: Vec<Arc<TcpListener>>,
         contexts: Vec<Arc<ListenerContext>>,
@@ -445,14 +488,8 @@ impl ListenerSet {
             Some(lists) => ListenerLimits::with_access_list(settings, instance, lists, limiter),
             None => ListenerLimits::new(settings, instance, Arc::clone(&self.banned), limiter),
         };
-        let open = OpenListener {
-            sockets,
-            limits,
-            contexts: Arc::new(ArcSwap::from_pointee(contexts)),
-            stop: self.stop_accepting.child_token(),
-        };
-        self.workers.listen(&open.sockets, &open.limits, &open.contexts, &open.stop);
-        open
+        let contexts = Arc::new(ArcSwap::from_pointee(contexts));
+        OpenListener { sockets, limits, contexts, stop: None }
     }
 }
 
@@ -479,11 +516,42 @@ impl Adopter {
 }
 
 impl OpenListener {
+    fn accept(&mut self, workers: &Workers, parent: &CancellationToken) {
+        let stop = self.stop.insert(parent.child_token());
+        workers.listen(&self.sockets, &self.limits, &self.contexts, stop);
+    }
+
+    fn stop_accepting(&self) {
+        if let Some(stop) = &self.stop {
+            stop.cancel();
+        }
+    }
+
+    /// Accept loops that are still ending use the old descriptors, and epoll accepts each
+    /// descriptor only once.
+    fn copy_sockets(&mut self) {
+        for socket in &mut self.sockets {
+            if let Ok(copy) = socket.try_clone() {
+                *socket = Arc::new(copy);
+            }
+        }
+    }
+
+    /// For a listener that has had no TLS. Its sockets go on listening, so new clients wait in the
+    /// kernel's queue. Those that are there already get the former settings.
+    fn await_certificate(&mut self) {
+        if let Some(stop) = self.stop.take() {
+            stop.cancel();
+            self.copy_sockets();
+            self.contexts = Arc::new(ArcSwap::new(self.contexts.load_full()));
+        }
+    }
+
     fn change(&self, contexts: Vec<Arc<ListenerContext>>, before: &Settings, settings: &Settings) {
         self.limits.configure(settings, contexts[0].pool.source_limiter());
         self.contexts.store(Arc::new(contexts));
         // Setting the same options again does no harm, and a list of them could miss one.
-        if before == settings {
+        if before == settings || self.stop.is_none() {
             return;
         }
         for socket in &self.sockets {

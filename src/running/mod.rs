@@ -15,6 +15,7 @@
 //! - `old_processes` counts the clients that an upgrade has left behind, if necessary in the
 //!   kernel's `socket_table`. `predecessors` knows the processes that serve them.
 
+pub(crate) mod acme_exchange;
 pub(crate) mod active_config;
 pub(crate) mod bans;
 mod client_id_conflicts;

@@ -10,7 +10,7 @@ use tidegate_tier::orders::name_bans::{
     BannedField, CommonNameSource, ListenerSight, NameBan, NameBanSet,
 };
 use tidegate_tier::orders::{OrderEntry, OrderLimitError, OrderSubject};
-use tidegate_tls::ClientAuth;
+use tidegate_tls::{ClientAuth, ServerSettings};
 
 /// Bans a name on the whole tier, or lifts its ban.
 pub(crate) fn order(orders: &Orders, request: &NameBanOrder) -> Result<(), NameBanError> {
@@ -68,10 +68,21 @@ pub(crate) fn blind_spots(
     blind.collect()
 }
 
+/// `client_auth` also has its default where no CA, or only some server names, give it an effect.
+fn effective_auth(tls: &ServerSettings) -> ClientAuth {
+    let own_cas = tls.pairs.iter().filter(|pair| pair.client_ca.is_some()).count();
+    let has_open_names = own_cas < tls.pairs.len() || tls.cert_dir.is_some() || tls.acme.is_some();
+    match (&tls.clients.ca, tls.clients.auth) {
+        (None, _) if own_cas == 0 => ClientAuth::Off,
+        (None, ClientAuth::Required) if has_open_names => ClientAuth::Optional,
+        (_, auth) => auth,
+    }
+}
+
 fn sight(listener: &Settings, field: BannedField) -> ListenerSight {
     let rewrite = &listener.relay.mqtt.rewrite;
     ListenerSight {
-        common_names: match listener.tls.as_ref().map(|tls| tls.clients.auth) {
+        common_names: match listener.tls.as_ref().map(effective_auth) {
             Some(ClientAuth::Required) => CommonNameSource::Required,
             Some(ClientAuth::Optional) => CommonNameSource::Optional,
             _ if listener.relay.accept_proxy.is_empty() => CommonNameSource::None,
@@ -84,5 +95,33 @@ fn sight(listener: &Settings, field: BannedField) -> ListenerSight {
             BannedField::ClientId => rewrite.client_id.is_some(),
             BannedField::Username => rewrite.username.is_some(),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tidegate_tls::PairSettings;
+
+    #[test]
+    fn a_listener_demands_certificates_only_if_each_server_name_has_a_ca() {
+        let pair = |has_ca: bool| PairSettings {
+            config_key: String::new(),
+            cert: "a.crt".into(),
+            key: "a.key".into(),
+            client_ca: has_ca.then(|| "tenant.crt".into()),
+        };
+        for (has_ca, own_cas, expected) in [
+            (false, [false, false], ClientAuth::Off),
+            (false, [false, true], ClientAuth::Optional),
+            (false, [true, true], ClientAuth::Required),
+            (true, [false, false], ClientAuth::Required),
+        ] {
+            let mut tls = ServerSettings::for_https(pair(false));
+            tls.pairs = own_cas.map(pair).into();
+            tls.clients.auth = ClientAuth::Required;
+            tls.clients.ca = has_ca.then(|| "clients.crt".into());
+            assert_eq!(effective_auth(&tls), expected, "{has_ca} {own_cas:?}");
+        }
     }
 }

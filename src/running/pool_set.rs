@@ -1,5 +1,6 @@
 //! The current pools. A reload replaces the list; readers use a snapshot.
 
+use super::acme_exchange::AcmeExchange;
 use super::job_exchange::JobExchange;
 use super::name_exchange::NameExchange;
 use super::pools::RunningPool;
@@ -22,6 +23,7 @@ pub(crate) struct PoolSet {
     changed: watch::Sender<()>,
     jobs: Arc<JobExchange>,
     name: Arc<NameExchange>,
+    acme: Arc<AcmeExchange>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -64,6 +66,10 @@ impl PoolSet {
     /// The current pools, as a snapshot that may be kept.
     pub(crate) fn now(&self) -> Arc<Pools> {
         self.pools.load_full()
+    }
+
+    pub(crate) const fn acme(&self) -> &Arc<AcmeExchange> {
+        &self.acme
     }
 
     /// Replaces the list with what `change` makes of it. No other change runs meanwhile.

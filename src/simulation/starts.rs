@@ -110,7 +110,7 @@ impl Scenario {
             sleep_ms(fastrand::u32(..3000)).await;
             match self.event {
                 Event::Start(api_after, meanwhile) => {
-                    self.start(&world, api_after, meanwhile).await
+                    Box::pin(self.start(&world, api_after, meanwhile)).await
                 }
                 Event::ApiStaysDead => {
                     self.close_apis(&world);

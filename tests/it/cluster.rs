@@ -50,14 +50,19 @@ impl Tier {
     /// Starts all three, and waits until they know each other and have `eligible` endpoints each.
     pub(crate) async fn start(pool: &str, eligible: usize) -> Self {
         let mut tier = Self::new(pool);
-        for index in 0..3 {
-            tier.spawn(index, |_| {});
-        }
-        for index in 0..3 {
-            tier.wait_members(index, 3).await;
-            tier.wait_eligible(index, eligible).await;
-        }
+        tier.start_all(eligible, |_| {}).await;
         tier
+    }
+
+    /// Like [`Self::start`], with a change to each file.
+    pub(crate) async fn start_all(&mut self, eligible: usize, edit: impl Fn(&mut String)) {
+        for index in 0..3 {
+            self.spawn(index, &edit);
+        }
+        for index in 0..3 {
+            self.wait_members(index, 3).await;
+            self.wait_eligible(index, eligible).await;
+        }
     }
 
     pub(crate) fn ip(&self, index: usize) -> Ipv4Addr {

@@ -150,7 +150,8 @@ async fn what_a_running_tier_says_keeps_its_names() {
     );
     let mut tier = Tier::new(&pool);
     for index in 0..2 {
-        let name_server = name_server::table(&tier, index, "");
+        let name_server = name_server::table(&tier, index, "")
+            + &crate::acme::table(&tier, (tier.ip(index), 0).into());
         tier.spawn(index, |text| {
             text.insert_str(0, &name_server);
             *text = text.replace("access = \"off\"", "access = \"all\", format = \"json\"");
@@ -247,6 +248,7 @@ async fn the_audit_log_keeps_its_messages() {
         "banned-names?username=a",
         &format!("endpoints/{endpoint}/weight?value=2&for=1h&reason=test"),
         &format!("endpoints/{endpoint}/drain?force&for=1h&reason=test"),
+        "acme/renew",
         "reload?check",
         "log/info?module=tidegate::health",
     ] {

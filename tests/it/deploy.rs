@@ -31,7 +31,9 @@ const TARGET_LABELS: [&str; 3] = ["instance", "job", "namespace"];
 
 /// The labels of metrics that have no samples in the tier of `contract.rs`, which has no
 /// certificates, zones or fallbacks.
-const WITHOUT_SAMPLES: [(&str, &str); 8] = [
+const WITHOUT_SAMPLES: [(&str, &str); 10] = [
+    ("tidegate_acme_failed_attempts", "error"),
+    ("tidegate_acme_next_attempt_timestamp_seconds", ""),
     ("tidegate_certificate_expiry_timestamp_seconds", "listener,certificate"),
     ("tidegate_certificate_files_refused", "listener"),
     ("tidegate_certificate_not_before_timestamp_seconds", "listener,certificate"),

@@ -14,7 +14,7 @@ use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::problems::ProblemCause;
 
 /// Tables in the order of the reference.
-const TABLES: [&str; 13] = [
+const TABLES: [&str; 14] = [
     "instance",
     "admin",
     "log",
@@ -23,6 +23,7 @@ const TABLES: [&str; 13] = [
     "goodbye",
     "dns",
     "tls",
+    "acme",
     "cluster",
     "name_server",
     "bans",
@@ -51,7 +52,7 @@ const USUAL: [(&str, &str); 19] = [
     ),
     (
         "listeners.tls",
-        "cert key client_ca client_auth crl on_revoked cert_dir certificates min_version alpn legacy_pool legacy_brokers_enforce",
+        "acme cert key client_ca client_auth crl on_revoked cert_dir certificates min_version alpn legacy_pool legacy_brokers_enforce",
     ),
     ("listeners.rules", "pool client_id username cn sni address percent"),
     ("listeners.tls.certificates", "cert key client_ca"),

@@ -159,11 +159,109 @@ fn invalid_arguments_are_usage_errors_and_write_nothing() {
         ("--brokers emqx:1883 --tier a,,b", "write an IP address or a host name"),
         ("--brokers emqx:1883 --tier a,b,a", "a is named twice"),
         ("--brokers emqx:1883 --name a\"b", "write a DNS name"),
+        ("--brokers emqx:1883 --acme *.example.com", "--acme <NAME>"),
+        ("--brokers emqx:1883 --acme a.example.com,192.0.2.5", "--acme <NAME>"),
+        ("--brokers emqx:1883 --acme a\"b.example.com", "--acme <NAME>"),
+        ("--brokers emqx:1883 --acme a.example.com --name mqtt", "--name mqtt with --acme"),
+        ("--brokers emqx:1883 --accept-terms", "--acme <NAME>"),
+        ("--secrets-only --acme a.example.com", "cannot be used with"),
     ] {
         let (code, _, error) = init(&folder, "tier", options);
         assert!(code == Some(64) && error.contains(part), "{options}: {error}");
     }
     assert_eq!(contents(folder.path()).len(), 0);
+}
+
+fn toml_of(file: &Path) -> toml::Table {
+    fs::read_to_string(file).unwrap().parse().unwrap()
+}
+
+#[test]
+fn files_for_acme_have_no_test_certificate_and_pass_check() {
+    for (options, file, bind) in [
+        ("--brokers emqx:1883", "tidegate.toml", None),
+        ("--brokers localhost:1883", "tidegate.toml", None),
+        ("--brokers localhost:1883 --port-offset 20000", "tidegate.toml", Some("0.0.0.0:20080")),
+        ("--brokers emqx:1883 --emqx --tier a.example,b.example", "lb-2.toml", None),
+        ("--brokers emqx:1883 --tier 192.0.2.5,192.0.2.6", "lb-2.toml", Some("192.0.2.6:80")),
+        ("--brokers emqx:1883 --tier 2001:db8::5", "lb-1.toml", Some("[2001:db8::5]:80")),
+    ] {
+        let folder = Folder::new();
+        let options = format!("{options} --acme mqtt.example.com --accept-terms");
+        let (code, steps, error) = init(&folder, "tier", &options);
+        assert_eq!((code, error.as_str()), (Some(0), ""), "{options}");
+        let tier = folder.path().join("tier");
+        for name in ["server.key", "server.crt", "ca.crt"] {
+            assert!(!tier.join(name).exists(), "{name}");
+        }
+        assert!(!steps.contains("server.key") && !steps.contains("/ca.crt"), "{steps}");
+        assert_eq!(steps.contains("forward port 80 to port 20080"), options.contains("offset"));
+        let written = toml_of(&tier.join(file));
+        assert_eq!(written["acme"].get("bind").and_then(toml::Value::as_str), bind, "{options}");
+        assert_eq!(written["listeners"][1]["tls"]["acme"].as_bool(), Some(true));
+        let (code, _, error) = outcome(Command::new(BINARY).arg("check").arg(tier.join(file)));
+        assert_eq!((code, error.as_str()), (Some(0), ""), "{options}");
+    }
+}
+
+#[test]
+fn the_terms_of_the_ca_are_not_accepted_unasked() {
+    for source in ["--brokers emqx:1883", "--from haproxy.cfg"] {
+        let folder = Folder::new();
+        folder.write("haproxy.cfg", "listen mqtt\n bind *:1883\n server a 192.0.2.11:1883\n");
+        let options = format!("{source} --tier 192.0.2.5 --acme mqtt.example.com");
+        let (code, steps, error) = init(&folder, "tier", &options);
+        assert_eq!(code, Some(0), "{error}");
+        assert!(steps.contains("https://letsencrypt.org/repository/"), "{steps}");
+        assert!(steps.contains("write accept_terms = true"), "{steps}");
+        assert_eq!(steps.contains("keep their certificates"), source.contains("--from"));
+        let file = folder.path().join("tier/lb-1.toml");
+        let (code, _, error) = outcome(Command::new(BINARY).arg("check").arg(&file));
+        assert!(code == Some(64) && error.contains("accept_terms"), "{error}");
+
+        let text = fs::read_to_string(&file).unwrap();
+        fs::write(&file, text.replace("accept_terms = false", "accept_terms = true")).unwrap();
+        tidegate::config::load(&file).unwrap();
+    }
+}
+
+#[test]
+fn each_name_of_acme_gets_its_records_and_the_firewall_its_rules() {
+    let folder = Folder::new();
+    let options = "--brokers emqx:1883 --tier 10.0.0.5,10.0.0.6 --name c.example.com \
+                   --acme A.example.com,b.example.com --acme a.example.com";
+    let steps = init(&folder, "tier", options).1;
+    let written = toml_of(&folder.path().join("tier/lb-1.toml"));
+    let names = ["c.example.com", "a.example.com", "b.example.com"];
+    assert_eq!(written["acme"]["names"], toml::Value::from(names.to_vec()));
+    for name in names {
+        assert_eq!(printed(&steps, &format!("{name}.  30  IN  A  ")).count(), 2, "{steps}");
+    }
+    for part in [
+        "Remove each address without a running instance",
+        "0 issue \"letsencrypt.org\"",
+        "port 80/tcp of every instance, from anywhere",
+        "port 443/tcp",
+        "cannot reach a private address",
+        "mosquitto_sub -d -h c.example.com ",
+    ] {
+        assert!(steps.contains(part), "{part} in\n{steps}");
+    }
+}
+
+#[test]
+fn acme_is_refused_with_too_many_names_or_an_imported_listener_on_its_port() {
+    let folder = Folder::new();
+    folder.write("haproxy.cfg", "listen mqtt\n bind *:80\n server a 192.0.2.11:1883\n");
+    let names: Vec<_> = (0..=25).map(|number| format!("n{number}.example.com")).collect();
+    for (options, part) in [
+        (format!("--brokers emqx:1883 --acme {}", names.join(",")), "at most 25 names"),
+        ("--from haproxy.cfg --acme mqtt.example.com".to_owned(), "challenges need port 80"),
+    ] {
+        let (code, _, error) = init(&folder, "tier", &options);
+        assert!(code == Some(64) && error.contains(part), "{error}");
+        assert!(!folder.path().join("tier").exists());
+    }
 }
 
 /// Addresses on which no other test takes the ports that `init` has found free.

@@ -238,7 +238,7 @@ fn the_examples_of_the_help_work() {
     let (_, help, _) = outcome(Command::new(BINARY).args(["init", "--help"]));
     let examples: Vec<_> =
         help.lines().filter_map(|line| line.strip_prefix("  tidegate init tier ")).collect();
-    assert_eq!(examples.len(), 2, "{help}");
+    assert_eq!(examples.len(), 3, "{help}");
     for options in examples {
         let folder = Folder::new();
         folder.write("haproxy.cfg", MQTT);

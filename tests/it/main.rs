@@ -6,6 +6,7 @@
 mod support;
 
 mod absent;
+mod acme;
 mod admin_tls;
 mod asking;
 mod balancer;

@@ -95,13 +95,14 @@ async fn responses_of_a_live_tier_match_the_schema_and_every_route_is_described(
     let mut schema = Schema::read("docs/api.schema.json");
     schema.closed = true;
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    let brokers = [
-        FakeBroker::start(any, Script::Serve).await.unwrap(),
-        FakeBroker::start(any, Script::Serve).await.unwrap(),
-        FakeBroker::start(any, Script::CloseAfterConnect).await.unwrap(),
-    ];
+    let mut brokers = Vec::new();
+    for script in [Script::Serve, Script::Serve, Script::CloseAfterConnect] {
+        brokers.push(FakeBroker::start(any, script).await.unwrap());
+    }
     let [one, two, bad] = [0, 1, 2].map(|index: usize| brokers[index].addr().to_string());
-    let tier = Tier::start(&format!("endpoints = [\"{one}\", \"{two}\", \"{bad}\"]"), 3).await;
+    let mut tier = Tier::new(&format!("endpoints = [\"{one}\", \"{two}\", \"{bad}\"]"));
+    let acme = crate::acme::table(&tier, any);
+    tier.start_all(3, |text| text.insert_str(0, &acme)).await;
     let (_here, _) = connect(&tier, 0, "here").await;
     let (_there, _) = connect(&tier, 1, "there").await;
     drop(connect(&tier, 0, "gone").await);

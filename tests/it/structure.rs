@@ -22,7 +22,7 @@ const LAYERS: [&[&str]; 13] = [
     &["app"],
     &["process"],
     &["admin"],
-    &["closing", "name_server"],
+    &["closing", "name_server", "acme"],
     &["running"],
     &["config"],
     &["release"],

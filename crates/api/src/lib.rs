@@ -11,6 +11,7 @@
 // Exceptions use `expect`, which warns when they are no longer needed.
 #![warn(clippy::allow_attributes)]
 
+pub mod acme;
 pub mod bans;
 pub mod busiest;
 pub mod client_query;

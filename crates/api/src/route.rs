@@ -25,6 +25,8 @@ pub enum Route<'p> {
     Members,
     LevelInstances,
     Name,
+    Acme,
+    Renew,
     Listeners,
     Config,
     Problems,
@@ -99,7 +101,7 @@ impl RouteAccess {
 /// segment.
 type RouteEntry = (RouteAccess, &'static str, &'static str, for<'p> fn(Cow<'p, str>) -> Route<'p>);
 
-const ROUTES: [RouteEntry; 34] = [
+const ROUTES: [RouteEntry; 36] = [
     (Open, "/", "", |_| Route::Page),
     (Open, "/healthz", "", |_| Route::Health),
     (Open, "/readyz", "", |_| Route::Ready),
@@ -110,6 +112,8 @@ const ROUTES: [RouteEntry; 34] = [
     (Read, "/api/v1/members", "", |_| Route::Members),
     (Write, "/api/v1/members/level", InstanceLevelQuery::FORM, |_| Route::LevelInstances),
     (Read, "/api/v1/name", "", |_| Route::Name),
+    (Read, "/api/v1/acme", "", |_| Route::Acme),
+    (Write, "/api/v1/acme/renew", "?leaked", |_| Route::Renew),
     (Read, "/api/v1/listeners", "", |_| Route::Listeners),
     (Read, "/api/v1/config", "", |_| Route::Config),
     (Read, "/api/v1/problems", "?tier", |_| Route::Problems),

@@ -1,6 +1,7 @@
 //! Generates docs/api.schema.json from the views. Only tests compile this, so the binary does not
 //! depend on `schemars`.
 
+use super::acme::AcmeView;
 use super::bans::{BannedView, BansView};
 use super::clients::ClientsView;
 use super::closing::ClosingView;
@@ -35,6 +36,8 @@ fn paths(generator: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {
         ("GET /api/v1/name", generator.subschema_for::<NameView>()),
         ("POST /api/v1/members/level", generator.subschema_for::<InstanceLevelView>()),
         ("GET /api/v1/members", generator.subschema_for::<MembersView>()),
+        ("GET /api/v1/acme", generator.subschema_for::<AcmeView>()),
+        ("POST /api/v1/acme/renew", generator.subschema_for::<AcmeView>()),
         ("GET /api/v1/listeners", generator.subschema_for::<ListenersView>()),
         ("GET /api/v1/config", generator.subschema_for::<ConfigView>()),
         ("GET /api/v1/problems", generator.subschema_for::<ProblemsView>()),

@@ -41,6 +41,9 @@ pub struct StatusView {
     pub phase: String,
     /// Whether load balancers should send clients here, as in `/readyz`.
     pub ready: bool,
+    /// As in `/readyz`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_certificate: bool,
     /// Number of pools.
     pub pools: usize,
     /// Pools without an endpoint that is up, sorted by name.
@@ -99,6 +102,9 @@ pub struct ReadinessView {
     pub phase: String,
     /// Pools without an eligible endpoint.
     pub pools_without_endpoint: Vec<String>,
+    /// A listener waits for the certificate of `[acme]`, which another member may have.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_certificate: bool,
     /// "off", "joined", or the problem ("alone: no seed answers"). An instance that is alone is
     /// still ready.
     pub cluster: String,

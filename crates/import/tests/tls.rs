@@ -10,11 +10,12 @@ const ECDSA: &str = include_str!("../../../tests/fixtures/tls/server.crt");
 const RSA: &str = include_str!("../../../tests/fixtures/tls/rsa2048.crt");
 const OTHER_NAME: &str = include_str!("../../../tests/fixtures/tls/other.crt");
 
-const CERTIFICATES: [(&str, &str); 9] = [
+const CERTIFICATES: [(&str, &str); 10] = [
     ("ecdsa.pem", ECDSA),
     ("rsa.pem", RSA),
     ("other.pem", OTHER_NAME),
     ("list.txt", "rsa.pem\necdsa.pem\n"),
+    ("ordered.txt", "ecdsa.pem [acme le domains a.example,b.example]\n"),
     ("both/site.pem.ecdsa", ECDSA),
     ("both/site.pem.rsa", RSA),
     ("sites/a.pem", RSA),
@@ -126,6 +127,23 @@ fn several_certificates_for_the_same_clients_get_one_todo() {
     ] {
         let result = haproxy("ssl-default-bind-options force-tlsv13", bind);
         assert_todos(&result, "of RSA and ECDSA", expected);
+    }
+}
+
+#[test]
+fn a_certificate_that_haproxy_orders_gets_a_todo_that_names_the_table() {
+    let global = "global\n ssl-default-bind-options force-tlsv13\n acme.scheduler auto\n";
+    let section = "acme le\n directory https://ca.example/dir\n challenge http-01\n keytype RSA\n";
+    let store = "crt-store\n load crt ecdsa.pem acme le domains \"a.example,b.example\"\n";
+    for (sections, bind) in [
+        (section.to_owned(), "crt ecdsa.pem"),
+        (store.to_owned(), "crt ecdsa.pem"),
+        (format!("{section}{store}"), "crt ecdsa.pem"),
+        (String::new(), "crt-list ordered.txt"),
+        (String::new(), "\n ssl-f-use crt ecdsa.pem acme le domains a.example"),
+    ] {
+        let proxy = format!("listen mqtt\n bind :8883 ssl {bind}\n server a 10.0.0.1:1883\n");
+        assert_todos(&convert(&format!("{global}{sections}{proxy}")), "[acme]", 1);
     }
 }
 

@@ -60,3 +60,11 @@ pub fn unix_nanos(clock: &WallClock) -> u64 {
 fn ms(since_epoch: Duration) -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
+
+/// Seconds since the epoch for operators, as in `2027-01-09 21:20:00 UTC`.
+pub fn utc(unix_s: u64) -> String {
+    let at =
+        i64::try_from(unix_s).ok().and_then(|s| time::UtcDateTime::from_unix_timestamp(s).ok());
+    let at = at.unwrap_or(time::UtcDateTime::MAX);
+    format!("{} {:02}:{:02}:{:02} UTC", at.date(), at.hour(), at.minute(), at.second())
+}

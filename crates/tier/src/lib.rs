@@ -10,6 +10,7 @@
 // Use `expect`, which reports an exception that is no longer needed.
 #![warn(clippy::allow_attributes)]
 
+pub mod acme;
 pub mod admission;
 pub mod backoff;
 pub mod balance;

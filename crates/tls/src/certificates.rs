@@ -7,6 +7,7 @@
 //! as expensive, then the last to expire. Only if there is none, a key signs with another hash than
 //! that of its curve (`other_hash`).
 
+use super::acme;
 use super::files::pair::CertificatePair;
 use super::files::report::{FileReport, TlsFinding, TlsReport};
 use super::files::{TlsFiles, cert_dir};
@@ -34,11 +35,12 @@ pub(super) struct Certificates {
 
 impl Certificates {
     /// Reads all files, even after a mistake. `None`: mistakes have been reported. `last_good`
-    /// replaces what cannot be used now.
+    /// replaces what cannot be used now. `of_acme` comes before the pairs of the files.
     pub(super) fn read(
         settings: &ServerSettings,
         files: &TlsFiles<'_>,
         provider: &CryptoProvider,
+        of_acme: Option<Arc<CertificatePair>>,
         last_good: Option<&Self>,
         report: &mut TlsReport,
     ) -> Option<Self> {
@@ -73,12 +75,20 @@ impl Certificates {
                 pairs_found.push(pair);
             }
         }
-        let pairs = written.into_iter().chain(pairs_found).collect::<Option<Vec<_>>>()?;
+        let pairs = of_acme.map(Some).into_iter().chain(written).chain(pairs_found);
+        let pairs = pairs.collect::<Option<Vec<_>>>()?;
         let pairs = without_conflicts(pairs, settings, former.as_ref(), report)?;
         let names = by_name(&pairs);
         let tls13_suites = provider.cipher_suites.iter().filter_map(SupportedCipherSuite::tls13);
         let tls13_suites = tls13_suites.map(|suite| suite.common.suite).collect();
         (!pairs.is_empty()).then_some(Self { pairs, names, tls13_suites })
+    }
+
+    /// These certificates, with another one in place of that of `acme`.
+    pub(super) fn with_acme(&self, pair: Arc<CertificatePair>) -> Self {
+        let others = self.pairs.iter().filter(|other| other.settings.config_key != acme::KEY);
+        let pairs: Vec<_> = [pair].into_iter().chain(others.cloned()).collect();
+        Self { names: by_name(&pairs), pairs, tls13_suites: self.tls13_suites.clone() }
     }
 
     /// The pairs of `cert_dir`.

@@ -1,9 +1,11 @@
 //! Assembles what a handshake needs: certificates, client trust, tickets and policy.
 
+use super::acme;
 use super::certificates::Certificates;
 use super::clients::trust::ClientTrust;
 use super::clients::{ClientVerification, FormerVerification};
 use super::files::TlsFiles;
+use super::files::pair::CertificatePair;
 use super::files::report::{FileReport, TlsReport};
 use super::policy::TlsPolicy;
 use super::settings::ServerSettings;
@@ -17,9 +19,10 @@ use tidegate_wire::tls::server_configs::{ServerConfigs, limit_records};
 
 #[derive(Debug)]
 pub(super) struct TlsIdentity {
+    pub(super) settings: ServerSettings,
     policy: TlsPolicy,
     pub(super) certificates: Arc<Certificates>,
-    pub(super) clients: ClientVerification,
+    pub(super) clients: Arc<ClientVerification>,
     /// The first is the listener's. The others are for server names with client CAs of their own.
     profiles: Vec<ClientProfile>,
 }
@@ -86,10 +89,18 @@ impl TlsIdentity {
     ) -> Option<Self> {
         let policy = TlsPolicy::new(settings);
         let last_good = before.filter(|_| keeps_last_good);
+        let of_acme = settings.acme.as_ref().and_then(|subject| {
+            let kept = before.and_then(|before| acme::kept_of(&before.certificates.pairs));
+            // A listener that has only had tenants goes on serving them.
+            let serves = before.is_some_and(|it| !acme::is_stand_in(it.certificates.first()));
+            let goes_on = serves && !settings.pairs.is_empty();
+            kept.or_else(|| if goes_on { None } else { subject.stand_in() })
+        });
         let certificates = Certificates::read(
             settings,
             files,
             &policy.provider,
+            of_acme,
             last_good.map(|last_good| &*last_good.certificates),
             report,
         );
@@ -98,7 +109,23 @@ impl TlsIdentity {
         let clients = ClientVerification::read(listener, settings, files, &policy, former, report);
         let certificates = Arc::new(certificates?);
         has_ciphers_for_all(&certificates, &policy, report)?;
-        let clients = clients?;
+        Some(Self::assemble(settings, policy, certificates, Arc::new(clients?), before))
+    }
+
+    /// This identity with another certificate for `acme`. No file is read, and tickets stay valid.
+    pub(super) fn with_acme(&self, pair: Arc<CertificatePair>) -> Self {
+        let certificates = Arc::new(self.certificates.with_acme(pair));
+        let clients = Arc::clone(&self.clients);
+        Self::assemble(&self.settings, self.policy.clone(), certificates, clients, Some(self))
+    }
+
+    fn assemble(
+        settings: &ServerSettings,
+        policy: TlsPolicy,
+        certificates: Arc<Certificates>,
+        clients: Arc<ClientVerification>,
+        before: Option<&Self>,
+    ) -> Self {
         let profiles = clients.trusts.iter().map(|(own, trust)| {
             let earlier = before.and_then(|before| before.profile_of(own.as_deref()));
             let earlier = earlier.map(|profile| &profile.tickets);
@@ -111,7 +138,8 @@ impl TlsIdentity {
                 tickets,
             }
         });
-        Some(Self { profiles: profiles.collect(), clients, certificates, policy })
+        let profiles = profiles.collect();
+        Self { settings: settings.clone(), policy, certificates, clients, profiles }
     }
 
     fn profile_of(&self, ca: Option<&Path>) -> Option<&ClientProfile> {

@@ -5,11 +5,13 @@
 //! `clients`, `tickets` and `policy`. `files` finds, reads and checks the files for it.
 //! `session_value` decides which sessions may resume. `upstream` is TLS towards brokers. Both sides
 //! verify certificates against `anchors`, however a `distinguished_name` is encoded. `profile`
-//! reads what a certificate may be used for. `tenants` decides who may use a reserved pool.
+//! reads what a certificate may be used for. `tenants` decides who may use a reserved pool. `acme`
+//! is the certificate that comes from a CA instead of a file.
 
 // Exceptions use `expect`, which warns when they are no longer needed.
 #![warn(clippy::allow_attributes)]
 
+mod acme;
 mod anchors;
 mod certificates;
 mod clients;
@@ -50,6 +52,7 @@ mod testing;
 mod tickets;
 mod upstream;
 
+pub use acme::IssuedCertificate;
 pub use certificates::CertificateError;
 pub use clients::revocability::CasWithoutList;
 pub use describe::{LEGACY_ADVICE, describe};
@@ -63,8 +66,8 @@ pub use identity::{ClientCaFile, NameCa, ServedName};
 pub use policy::{GROUPS, ciphers};
 pub use refused::with_refused_certificate;
 pub use settings::{
-    CipherOrder, ClientAuth, ClientSettings, CrlExpired, CrlMissing, MinVersion, OnRevoked,
-    PairSettings, ServerSettings, TicketKeys,
+    AcmeKeyType, AcmeSubject, CipherOrder, ClientAuth, ClientSettings, CrlExpired, CrlMissing,
+    MinVersion, OnRevoked, PairSettings, ServerSettings, TicketKeys,
 };
 pub use store::{
     BegunHandshake, IdentityRenewal, IdentitySummary, PreparedIdentity, Store, TlsCollector,

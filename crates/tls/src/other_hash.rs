@@ -24,7 +24,7 @@ static HASHES: [(SignatureScheme, &digest::Algorithm); 3] = [
 ];
 
 /// A certificate whose key signs with any hash that a client of TLS 1.2 offers.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct OtherHashKey {
     curve: NamedGroup,
     certified: Arc<CertifiedKey>,

@@ -8,6 +8,8 @@ use tidegate_wire::tls::server_configs::AlpnMismatch;
 /// `listeners.tls`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerSettings {
+    /// `acme`: the first certificate is the tier's own, for this subject.
+    pub acme: Option<AcmeSubject>,
     /// `cert` and `key`, followed by `certificates`. The first is for clients that send no server
     /// name, or one that no certificate has.
     pub pairs: Vec<PairSettings>,
@@ -43,6 +45,7 @@ impl ServerSettings {
     /// For a server of HTTP with one certificate, whose clients need none.
     pub fn for_https(pair: PairSettings) -> Self {
         Self {
+            acme: None,
             pairs: vec![pair],
             cert_dir: None,
             clients: ClientSettings {
@@ -65,6 +68,26 @@ impl ServerSettings {
             tickets: TicketKeys::Off,
         }
     }
+}
+
+/// What a certificate belongs to. Certificates of different subjects never replace each other.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AcmeSubject {
+    /// The URL of the CA's directory.
+    pub directory: String,
+    /// Host names in lower case, sorted.
+    pub names: Vec<String>,
+    /// The kind of key.
+    pub key_type: AcmeKeyType,
+}
+
+/// `acme.key_type`
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AcmeKeyType {
+    /// ECDSA on P-256.
+    P256,
+    /// RSA with 2048 bits.
+    Rsa2048,
 }
 
 /// A certificate with its key.

@@ -1,12 +1,13 @@
 //! Holds the TLS identity of a listener, which can be replaced while connections run.
 
+use super::acme::{self, IssuedCertificate};
 use super::certificates::CertificateError;
 use super::clients::ClientVerification;
 use super::clients::revocability::CasWithoutList;
 use super::files::report::{TlsFinding, TlsReport};
 use super::files::{FileDigests, TlsFiles, facts, validity};
 use super::identity::{ClientCaFile, ServedName, TlsIdentity};
-use super::settings::{ServerSettings, TicketKeys};
+use super::settings::{AcmeSubject, ServerSettings, TicketKeys};
 use super::upstream::{OutboundSettings, OutboundTls};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
@@ -178,7 +179,13 @@ impl Store {
     /// Uses what was prepared from the next handshake on, and resets the count of
     /// [mistakes](Self::set_mistake_count).
     pub fn commit(&self, prepared: PreparedIdentity) {
-        let PreparedIdentity { identity, digests } = prepared;
+        let PreparedIdentity { mut identity, digests } = prepared;
+        // A certificate may have been installed while the files were read.
+        if identity.settings.acme.is_some()
+            && let Some(installed) = acme::kept_of(&self.current.load().certificates.pairs)
+        {
+            identity = identity.with_acme(installed);
+        }
         *self.digests.lock() = digests;
         let closes = identity.clients.closes_revoked;
         let before = self.current.swap(Arc::new(identity));
@@ -186,6 +193,37 @@ impl Store {
         // wrong list back, the clients that are not closed yet are then spared.
         self.has_new_lists.fetch_or(closes || before.clients.closes_revoked, Release);
         self.set_mistake_count(0);
+    }
+
+    /// Serves this certificate from the next handshake on, if the listener has `acme` for this
+    /// subject. An expired one replaces no valid one. Returns whether that is a change. Call it on
+    /// the thread that commits.
+    pub fn install(&self, subject: &AcmeSubject, issued: &IssuedCertificate) -> bool {
+        let identity = self.current.load();
+        let former = identity.certificates.first();
+        let now = UnixTime::now().as_secs();
+        let is_valid = |(_, end): (i64, i64)| now <= end.unsigned_abs();
+        let is_step_back = issued.validity().1 < now
+            && !acme::is_stand_in(former)
+            && former.leaf().validity.is_some_and(is_valid);
+        let is_new = identity.settings.acme.as_ref() == Some(subject)
+            && former.leaf().der != *issued.der()
+            && !is_step_back;
+        if is_new {
+            self.current.store(Arc::new(identity.with_acme(Arc::clone(&issued.0))));
+        }
+        is_new
+    }
+
+    /// The certificate for clients that send no server name.
+    #[cfg(test)]
+    pub(crate) fn first_certificate(&self) -> CertificateDer<'static> {
+        self.current.load().certificates.first().leaf().der.clone()
+    }
+
+    /// Whether the listener has `acme` and no certificate yet, so that handshakes would fail.
+    pub fn awaits_certificate(&self) -> bool {
+        acme::is_stand_in(self.current.load().certificates.first())
     }
 
     /// The files and folders that it was read from, including missing ones.
@@ -482,7 +520,7 @@ fn first_to_expire<'a>(
 ) -> BTreeMap<(&'a str, &'a str), (i64, i64)> {
     let mut latest = BTreeMap::new();
     for (listener, identity) in identities {
-        for pair in &identity.certificates.pairs {
+        for pair in identity.certificates.pairs.iter().filter(|pair| !acme::is_stand_in(pair)) {
             let leaf = pair.leaf();
             // Without a readable date it counts as expired, so that it is noticed.
             let (begin, end) = leaf.validity.unwrap_or_default();

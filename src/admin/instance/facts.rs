@@ -62,7 +62,7 @@ impl InstanceBackend {
         stated.extend(
             self.files.faults.lock().iter().map(|(whose, fault)| fault_problem(whose, *fault)),
         );
-        stated.extend(self.closer.problems());
+        stated.extend(self.closer.problems().chain(self.acme_problems()));
         stated.extend(pools.configured().filter_map(api_key_problem));
         let hellos = totals.iter().map(|listener| listener.tls_waiting).sum();
         let mut workers = self.clients.worker_slots.iter();

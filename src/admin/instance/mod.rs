@@ -1,5 +1,6 @@
 //! The admin API's backend: collects what it shows from the rest of the instance.
 
+mod acme;
 pub(crate) mod clients;
 mod ended;
 mod facts;
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_api::acme::{AcmeView, RenewalRefusal};
 use tidegate_api::bans::{BanChange, BanError, BanOrder, BanView};
 use tidegate_api::client_query::{ClientQuery, ClientSelector};
 use tidegate_api::clients::ClientsView;
@@ -161,13 +163,14 @@ impl AdminBackend for InstanceBackend {
     fn status(&self) -> StatusView {
         let totals = self.metrics.listeners.totals();
         // `ready` also returns the phase, whose lock must not be taken twice at the same time.
-        let ReadinessView { ready, phase, .. } = self.ready();
+        let ReadinessView { ready, phase, awaits_certificate, .. } = self.ready();
         StatusView {
             name: self.name.clone(),
             version: VERSION.to_owned(),
             commit: release::commit().to_owned(),
             phase,
             ready,
+            awaits_certificate,
             pools: self.pools.load().current.len(),
             outages: self.outages(),
             uptime_s: self.started.elapsed().as_secs(),
@@ -191,14 +194,26 @@ impl AdminBackend for InstanceBackend {
     fn ready(&self) -> ReadinessView {
         let phase = *self.phase.borrow();
         let without: Vec<_> = self.outages().into_iter().map(|out| out.pool).collect();
+        let awaits_certificate = self.awaits_certificate() && !self.pools.acme().has_nobody_one();
         ReadinessView {
+            awaits_certificate,
             // One working pool is enough to be ready. Without any, this instance could only refuse
             // clients.
-            ready: phase == InstancePhase::Ready && without.len() < self.pools.load().current.len(),
+            ready: phase == InstancePhase::Ready
+                && !awaits_certificate
+                && without.len() < self.pools.load().current.len(),
             phase: phase.label().to_owned(),
             pools_without_endpoint: without,
             cluster: self.describe_cluster(),
         }
+    }
+
+    fn acme(&self) -> AcmeView {
+        self.pools.acme().view()
+    }
+
+    fn renew(&self, is_leaked: bool) -> Result<(), RenewalRefusal> {
+        self.request_renewal(is_leaked)
     }
 
     fn holds_wills(&self) -> bool {

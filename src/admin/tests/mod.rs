@@ -87,6 +87,7 @@ impl AdminBackend for FakeBackend {
             commit: "0123456789ab".into(),
             phase: "ready".into(),
             ready: true,
+            awaits_certificate: false,
             pools: 1,
             outages: vec![OutageView { pool: "other".into(), for_s: 5 }],
             uptime_s: 60,
@@ -107,6 +108,7 @@ impl AdminBackend for FakeBackend {
 
     fn ready(&self) -> ReadinessView {
         ReadinessView {
+            awaits_certificate: false,
             ready: self.ready.load(Ordering::Relaxed),
             phase: "ready".into(),
             pools_without_endpoint: vec!["emqx".into()],
@@ -383,6 +385,14 @@ impl AdminBackend for FakeBackend {
 
     fn load_files(&self) -> PendingFiles {
         unreachable!("it has no access control")
+    }
+
+    fn acme(&self) -> tidegate_api::acme::AcmeView {
+        tidegate_api::acme::AcmeView::default()
+    }
+
+    fn renew(&self, _is_leaked: bool) -> Result<(), tidegate_api::acme::RenewalRefusal> {
+        Err(tidegate_api::acme::RenewalRefusal::NotConfigured)
     }
 
     fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>> {

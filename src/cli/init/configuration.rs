@@ -4,6 +4,7 @@
 //! has dotted keys, so that more keys and tables can be appended to the file: TOML lets nothing add
 //! to a table in braces.
 
+use super::acme;
 use super::host::{self, BrokerAddress, HostAddress};
 use super::plan::{PlannedInstance, PortUse, TierPlan};
 use tidegate_import::{EmbeddedText, EmqxCheck, EmqxPool, SHARED_HOST};
@@ -64,6 +65,11 @@ pub(super) fn text(
         }
     };
     let brokers = brokers_key(brokers);
+    let certificate = if plan.acme.is_some() {
+        "acme = true"
+    } else {
+        r#"cert = "server.crt", key = "server.key""#
+    };
     format!(
         r#"{head}
 [[listeners]]
@@ -72,7 +78,7 @@ bind = "{mqtt}"
 [[listeners]]
 name = "mqtts"
 bind = "{tls}"
-tls = {{ cert = "server.crt", key = "server.key" }}
+tls = {{ {certificate} }}
 
 [pools.brokers]
 {brokers}
@@ -133,6 +139,7 @@ fn head(plan: &TierPlan, instance: &PlannedInstance, instance_keys: &str) -> Str
     // process through it.
     let others = plan.instances.iter().filter(|other| other.host != instance.host);
     let seeds = array(others.map(|other| plan.address(other, PortUse::Gossip)));
+    let acme = acme::table(plan, instance);
     format!(
         r#"# Paths are relative to this file. docs/configuration.md describes all keys.
 [instance]
@@ -147,7 +154,7 @@ write_token_file = "admin.token"
 bind = "{gossip}"
 seeds = {seeds}
 keys_file = "gossip.keys"
-"#
+{acme}"#
     )
 }
 

@@ -2,10 +2,11 @@
 //! do next.
 //!
 //! Reading order: `host` (the arguments), `plan` (addresses and ports), `imported` and `placement`
-//! (for `--from`), `configuration` and `certificate` (the contents), `folder` (writes all files or
-//! none), `steps` (the output). It looks up no name and contacts no host: the files may be for
-//! another network.
+//! (for `--from`), `configuration`, `certificate` and `acme` (the contents), `folder` (writes all
+//! files or none), `steps` (the output). It looks up no name and contacts no host: the files may be
+//! for another network.
 
+mod acme;
 mod certificate;
 mod configuration;
 mod folder;
@@ -17,14 +18,15 @@ mod steps;
 
 use super::import::check_unwritten;
 use super::{CliError, eprint_line, print_line};
-use crate::config::{Environment as _, System};
+use crate::config::ACME_NAMES_MAX;
+use crate::config::{Environment as _, System, acme_name};
 use anyhow::Context as _;
 use certificate::TrialCertificate;
 use clap::Args;
 use folder::NewFile;
 use host::{BrokerAddress, HostAddress};
 use imported::{ImportSummary, ImportedSource};
-use plan::TierPlan;
+use plan::{PlannedAcme, TierPlan};
 use std::path::PathBuf;
 use tidegate_gossip::generate_key;
 use tidegate_import::SHARED_HOST;
@@ -33,7 +35,8 @@ use tidegate_runtime::clock;
 /// The end of `init --help`.
 pub(super) const EXAMPLES: &str = "Examples:
   tidegate init tier --brokers 10.0.0.11:1883,10.0.0.12:1883 --tier 10.0.0.5,10.0.0.6
-  tidegate init tier --from haproxy.cfg --emqx --tier 10.0.0.5,10.0.0.6";
+  tidegate init tier --from haproxy.cfg --emqx --tier 10.0.0.5,10.0.0.6
+  tidegate init tier --brokers emqx:1883 --tier 192.0.2.5,192.0.2.6 --acme mqtt.example.com";
 
 /// Where to write, for which brokers and hosts.
 #[derive(Debug, Args)]
@@ -56,6 +59,13 @@ pub(super) struct InitArgs {
     /// The DNS name that clients will connect to, for the certificate and the DNS records
     #[arg(long, value_parser = host::dns_name)]
     name: Option<String>,
+    /// Get the certificate for these DNS names from Let's Encrypt, and write no test certificate;
+    /// separate them by commas
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = acme_name)]
+    acme: Vec<String>,
+    /// Accept the terms of Let's Encrypt; without this, you accept them in the files
+    #[arg(long, requires = "acme")]
+    accept_terms: bool,
     /// The brokers are EMQX nodes: use their API for health checks; settings that need a change in
     /// EMQX are commented out
     #[arg(long)]
@@ -67,7 +77,7 @@ pub(super) struct InitArgs {
     port_offset: u16,
     /// Write only keys, tokens and the test certificate; succeeds without a change if DIR has all
     /// of them
-    #[arg(long, conflicts_with_all = ["brokers", "from", "emqx", "port_offset"])]
+    #[arg(long, conflicts_with_all = ["brokers", "from", "emqx", "port_offset", "acme", "accept_terms"])]
     secrets_only: bool,
 }
 
@@ -98,6 +108,7 @@ fn init_from(args: &InitArgs) -> Result<(), CliError> {
     let mut files = secrets(args)?;
     files.extend(admin_certificate(&plan)?);
     let summary = source.add_files(&plan, &mut files);
+    check_challenge_port(&plan, &summary)?;
     let warnings = check(args, &plan, &files)?;
     write(args, &plan, &files, Some(&summary))?;
     for warning in warnings {
@@ -107,16 +118,57 @@ fn init_from(args: &InitArgs) -> Result<(), CliError> {
 }
 
 fn plan(args: &InitArgs, imported_ports: &[u16]) -> Result<TierPlan, CliError> {
-    TierPlan::new(&args.tier, &args.brokers, imported_ports, args.port_offset, plan::is_in_use)
-        .map_err(|error| CliError::Refused(vec![format!("tidegate: --tier: {error}")]))
+    let mut plan =
+        TierPlan::new(&args.tier, &args.brokers, imported_ports, args.port_offset, plan::is_in_use)
+            .map_err(|error| CliError::Refused(vec![format!("tidegate: --tier: {error}")]))?;
+    plan.acme = planned_acme(args)?;
+    Ok(plan)
+}
+
+/// The certificate of `--acme`. Like the test certificate, it also has the name of `--name`.
+fn planned_acme(args: &InitArgs) -> Result<Option<PlannedAcme>, CliError> {
+    if args.acme.is_empty() {
+        return Ok(None);
+    }
+    let mut names = Vec::new();
+    if let Some(name) = &args.name {
+        names.push(acme_name(name).map_err(|error| {
+            CliError::Refused(vec![format!("tidegate: --name {name} with --acme: {error}")])
+        })?);
+    }
+    for name in &args.acme {
+        if !names.contains(name) {
+            names.push(name.clone());
+        }
+    }
+    if names.len() > ACME_NAMES_MAX {
+        let text = format!("tidegate: --acme: a certificate has at most {ACME_NAMES_MAX} names");
+        return Err(CliError::Refused(vec![text]));
+    }
+    Ok(Some(PlannedAcme { names, accepts_terms: args.accept_terms }))
+}
+
+/// Refuses `--acme` if an imported listener has the port at which the tier would answer the CA.
+fn check_challenge_port(plan: &TierPlan, imported: &ImportSummary) -> Result<(), CliError> {
+    let port = plan.challenge_port();
+    let ending = format!(":{port}");
+    match imported.listeners.iter().find(|(_, bind)| bind.ends_with(&ending)) {
+        Some((name, _)) if plan.acme.is_some() => Err(CliError::Refused(vec![format!(
+            "tidegate: --acme: the CA's challenges need port {port}, which the imported listener {name} has; \
+             give it another port in a copy of the source, or see docs/acme.md#dns-challenges-with-lego"
+        )])),
+        _ => Ok(()),
+    }
 }
 
 /// Checks the file of each instance, and returns the warnings of the first. An import can be valid
 /// at its own address and not at these, as when an instance would get the address of a broker.
 fn check(args: &InitArgs, plan: &TierPlan, files: &[NewFile]) -> Result<Vec<String>, CliError> {
     let mut warnings = None;
+    let texts: Vec<_> =
+        files.iter().map(|file| acme::with_accepted_terms(file.content())).collect();
     for instance in &plan.instances {
-        let files = files.iter().map(|file| (file.name(), file.content()));
+        let files = files.iter().map(NewFile::name).zip(texts.iter().map(String::as_str));
         let loaded = check_unwritten(&args.folder, &instance.file(), files, &System).map_err(|errors| {
             let remedy = "nothing was written; choose other addresses with --tier, or other ports with --port-offset";
             CliError::Refused(vec![errors.to_string(), remedy.to_owned()])
@@ -137,7 +189,8 @@ fn write(
     // "." and ".." have no name under which a copy would arrive.
     let resolved = args.folder.canonicalize().context("cannot resolve the directory")?;
     let folder = steps::FolderNames::new(&args.folder, &resolved);
-    print_line(&steps::next_steps(plan, &folder, args.name.as_deref(), imported))?;
+    let name = args.name.as_ref().or_else(|| args.acme.first());
+    print_line(&steps::next_steps(plan, &folder, name.map(String::as_str), imported))?;
     if args.emqx {
         print_line(steps::EMQX)?;
     }
@@ -187,7 +240,7 @@ fn admin_certificate(plan: &TierPlan) -> anyhow::Result<Vec<NewFile>> {
     ])
 }
 
-fn secrets(args: &InitArgs) -> anyhow::Result<Vec<NewFile>> {
+fn trial_certificate(args: &InitArgs) -> anyhow::Result<[NewFile; 3]> {
     let mut names: Vec<_> = args.name.iter().cloned().collect();
     names.extend(args.tier.iter().map(HostAddress::to_string));
     if args.tier.is_empty() {
@@ -197,15 +250,23 @@ fn secrets(args: &InitArgs) -> anyhow::Result<Vec<NewFile>> {
     }
     let TrialCertificate { authority, certificate, key } =
         TrialCertificate::new(names, clock::wall_time()).context("cannot make a certificate")?;
+    Ok([
+        NewFile::secret("server.key", key),
+        NewFile::public("server.crt", certificate),
+        NewFile::public("ca.crt", authority),
+    ])
+}
+
+fn secrets(args: &InitArgs) -> anyhow::Result<Vec<NewFile>> {
     let random = || generate_key().context("cannot make a key");
     let mut files = vec![
         NewFile::secret("gossip.keys", format!("{}\n", random()?.expose())),
         NewFile::secret("admin.token", format!("{}\n", random()?.expose())),
         NewFile::secret("read.token", format!("{}\n", random()?.expose())),
-        NewFile::secret("server.key", key),
-        NewFile::public("server.crt", certificate),
-        NewFile::public("ca.crt", authority),
     ];
+    if args.acme.is_empty() {
+        files.extend(trial_certificate(args)?);
+    }
     if args.emqx {
         // The comments name them, and have to pass `check` when they are uncommented.
         files.push(NewFile::secret("probe.password", format!("{}\n", random()?.expose())));

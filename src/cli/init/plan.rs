@@ -51,6 +51,17 @@ const PORTS_TRIED: u16 = 100;
 /// The largest `--port-offset`, with which all ports that are tried still exist.
 pub(super) const PORT_OFFSET_MAX: u16 = u16::MAX - PortUse::Admin.default_port() - PORTS_TRIED;
 
+/// The port at which a CA validates a name (RFC 8555 §8.3).
+pub(super) const CHALLENGE_PORT: u16 = 80;
+
+/// The certificate that the tier orders.
+#[derive(Debug)]
+pub(super) struct PlannedAcme {
+    /// At least one. The printed commands use the first.
+    pub(super) names: Vec<String>,
+    pub(super) accepts_terms: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct PlannedInstance {
     /// The instance's name. `None`: it is the only one, and has the name of its host.
@@ -97,6 +108,8 @@ impl PlannedInstance {
 pub(super) struct TierPlan {
     /// At least one.
     pub(super) instances: Vec<PlannedInstance>,
+    /// `None`: without `--acme`.
+    pub(super) acme: Option<PlannedAcme>,
     /// In the order of [`PortUse::ALL`].
     ports: [u16; 4],
     port_offset: u16,
@@ -142,7 +155,7 @@ impl TierPlan {
                 .find(|port| !instances.iter().any(|instance| is_taken(instance, *port)))
                 .ok_or(PlanError::NoPort(first))?;
         }
-        Ok(Self { instances, ports, port_offset })
+        Ok(Self { instances, acme: None, ports, port_offset })
     }
 
     /// Whether the admin API gets TLS, because its token might cross a public network.
@@ -153,6 +166,11 @@ impl TierPlan {
     /// The port that the instances have unless it is taken.
     pub(super) const fn preferred_port(&self, purpose: PortUse) -> u16 {
         purpose.default_port() + self.port_offset
+    }
+
+    /// The port of `acme.bind`. It does not move if it is taken, since the CA would not follow.
+    pub(super) const fn challenge_port(&self) -> u16 {
+        CHALLENGE_PORT + self.port_offset
     }
 
     pub(super) const fn port(&self, purpose: PortUse) -> u16 {

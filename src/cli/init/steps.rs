@@ -1,6 +1,7 @@
 //! What `init` prints: the commands for each host, the ports and the DNS records. Each command can
 //! be pasted into a shell.
 
+use super::acme;
 use super::certificate::{ADMIN_VALID_DAYS, VALID_DAYS};
 use super::host::HostAddress;
 use super::imported::ImportSummary;
@@ -83,8 +84,10 @@ pub(super) fn next_steps(
         imported.map(import_report),
         imported.and_then(needed_files),
         imported.filter(|imported| imported.has_secret).map(|_| SERVICE_SECRET.to_owned()),
+        imported.filter(|_| plan.acme.is_some()).map(|_| acme::IMPORTED_LISTENERS.to_owned()),
+        plan.acme.as_ref().map(|planned| acme::preparations(plan, planned)),
         Some(start(plan, folder)),
-        // The test certificate is only on the listener that `init` makes itself.
+        // The certificate is only on the listener that `init` makes itself.
         imported.is_none().then(|| first_client(plan, folder)),
         Some(first_look(plan, folder)),
         Some(UPGRADE.to_owned()),
@@ -117,6 +120,11 @@ fn written(plan: &TierPlan, folder: &FolderNames, imported: Option<&ImportSummar
             "\n  admin.key, admin.crt, admin-ca.crt: TLS for the admin port, for {ADMIN_VALID_DAYS} days, because its address may be public"
         )
         .ok();
+    }
+    if plan.acme.is_some() {
+        return format!(
+            "{out}\n  gossip.keys, admin.token, read.token: secrets, which only you can read\n"
+        );
     }
     format!(
         "{out}\n  gossip.keys, admin.token, read.token, server.key: secrets, which only you can read\n  \
@@ -191,6 +199,13 @@ fn start(plan: &TierPlan, FolderNames { here, copy, .. }: &FolderNames) -> Strin
 
 fn first_client(plan: &TierPlan, FolderNames { here, .. }: &FolderNames) -> String {
     let (host, port) = (&plan.instances[0].host, plan.port(PortUse::Tls));
+    if let Some(name) = plan.acme.as_ref().and_then(|acme| acme.names.first()) {
+        return format!(
+            "Port {port} refuses clients until the tier has its certificate. If that takes more than a minute,\n\
+             `tidegate top` shows why, and `tidegate renew` tries again. Then connect a client with TLS:\n  \
+             mosquitto_sub -d -h {name} -p {port} --tls-use-os-certs -t test\n"
+        );
+    }
     format!(
         "Connect a client with TLS:\n  mosquitto_sub -d -h {host} -p {port} --cafile {here}/ca.crt -t test\n"
     )
@@ -242,6 +257,9 @@ fn ports(plan: &TierPlan, imported: Option<&ImportSummary>) -> String {
         let moved = (port != default).then(|| format!(" ({default} is taken)"));
         writeln!(out, "  {port}/{what}{}", moved.unwrap_or_default()).ok();
     }
+    if plan.acme.is_some() {
+        writeln!(out, "  {}/tcp  the CA's challenges, from anywhere", plan.challenge_port()).ok();
+    }
     out
 }
 
@@ -253,10 +271,18 @@ fn records(plan: &TierPlan, name: Option<&str>) -> Option<String> {
         None => "DNS records for the clients, with a name of yours (--name adds it to the certificate):\n",
     }
     .to_owned();
-    let name = name.unwrap_or("mqtt.example.com");
-    for PlannedInstance { host, .. } in &plan.instances {
-        let kind = if host.is_ipv6() { "AAAA" } else { "A" };
-        writeln!(out, "  {name}.  30  IN  {kind}  {}", address_of(host)).ok();
+    let names = match &plan.acme {
+        Some(acme) => acme.names.iter().map(String::as_str).collect(),
+        None => vec![name.unwrap_or("mqtt.example.com")],
+    };
+    for name in names {
+        for PlannedInstance { host, .. } in &plan.instances {
+            let kind = if host.is_ipv6() { "AAAA" } else { "A" };
+            writeln!(out, "  {name}.  30  IN  {kind}  {}", address_of(host)).ok();
+        }
+    }
+    if plan.acme.is_some() && plan.instances.iter().any(|instance| instance.host.is_private()) {
+        out.push_str("The CA cannot reach a private address. Write the public address that leads to it instead.\n");
     }
     Some(out)
 }

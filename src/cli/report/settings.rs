@@ -21,7 +21,7 @@ fn kind(path: &str) -> NameKind {
         ("client_id" | "client_ids", _) => NameKind::Client,
         ("username" | "user", _) => NameKind::User,
         ("cn", _) => NameKind::Certificate,
-        ("sni" | "server_name" | "routes" | "origins", _) => NameKind::Host,
+        ("sni" | "server_name" | "routes" | "origins" | "names", _) => NameKind::Host,
         ("cert" | "key" | "handover", _) => NameKind::Path,
         (key, _) if key.ends_with("_file") => NameKind::Path,
         _ => NameKind::Text,

@@ -4,8 +4,8 @@ use super::ConfigValue;
 use super::parse;
 use crate::config::environment::files;
 use crate::config::key::{
-    KeyDefault, KeyReader, TEXT, ValueForm, ValueType, file, integer, list, one_or_more, path,
-    size, word,
+    KeyDefault, KeyReader, TEXT, ValueForm, ValueType, boolean, file, integer, list, one_or_more,
+    path, size, word,
 };
 use crate::config::settings::AdminTls;
 use crate::config::table::ConfigTable;
@@ -16,9 +16,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tidegate_relay::listener::ListenerProtocol;
 use tidegate_tls::{
-    self as tls, AlpnMismatch, CipherOrder, ClientAuth, ClientSettings, CrlExpired, CrlMissing,
-    GROUPS, MinVersion, OnRevoked, PairSettings, ServerSettings, Store, TicketKeys, TlsFinding,
-    TlsReport,
+    self as tls, AcmeSubject, AlpnMismatch, CipherOrder, ClientAuth, ClientSettings, CrlExpired,
+    CrlMissing, GROUPS, MinVersion, OnRevoked, PairSettings, ServerSettings, Store, TicketKeys,
+    TlsFinding, TlsReport,
 };
 
 /// Longest protocol name of ALPN (RFC 7301 §3.1).
@@ -33,7 +33,8 @@ const CLIENT_AUTH: [(&str, ClientAuth); 3] = [
 /// Reads the table, and the files that it names. `None` when it has no certificate, which has been
 /// reported.
 pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option<ServerSettings> {
-    let own = own_pair(table);
+    let (wants_acme, acme) = acme(table);
+    let own = own_pair(table, wants_acme);
     let more = more_pairs(table);
     let cert_dir = table.key(
         "cert_dir",
@@ -45,6 +46,7 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
          (docs/certificates.md).",
     );
     let has_open_names = table.has("cert")
+        || wants_acme
         || table.has("cert_dir")
         || more.iter().any(|pair| pair.client_ca.is_none());
     let clients = clients(table, &more, has_open_names);
@@ -66,10 +68,11 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
     );
     let alpn_mismatch = if alpn.is_some() { AlpnMismatch::Refuse } else { AlpnMismatch::Serve };
     let alpn = alpn.unwrap_or_else(|| default_alpn(protocol));
-    let has_pair = own.is_some() || !more.is_empty() || cert_dir.is_some();
+    let has_pair = acme.is_some() || own.is_some() || !more.is_empty() || cert_dir.is_some();
     let group = |value: &ConfigValue<'_>| word(&GROUPS).parse(value);
     let group = ValueType::shown(word(&GROUPS).form, group, |group| format!("{group:?}"));
     let settings = ServerSettings {
+        acme,
         pairs: own.into_iter().chain(more).collect(),
         cert_dir,
         clients,
@@ -143,15 +146,33 @@ fn version_and_ciphers(table: &ConfigTable<'_>) -> (MinVersion, Vec<CipherSuite>
     (min_version, ciphers)
 }
 
+/// Whether `acme` is set, and what `[acme]` orders if that table is valid.
+fn acme(table: &ConfigTable<'_>) -> (bool, Option<AcmeSubject>) {
+    let is_set = table.key(
+        "acme",
+        boolean().or(false),
+        "Serves the certificate of [acme] in place of cert and key. Until the tier has one, the listener refuses connections.",
+    );
+    if is_set && !table.context().is_written("acme") {
+        table.mistake("acme", "needs the table [acme], with names and accept_terms");
+    }
+    if is_set && (table.has("cert") || table.has("key")) {
+        let message =
+            "takes the place of cert and key; remove those, or move them into certificates";
+        table.mistake("acme", message);
+    }
+    (is_set, table.context().acme.borrow().clone().filter(|_| is_set))
+}
+
 /// `cert` and `key`, which may be missing where there are others.
-fn own_pair(table: &ConfigTable<'_>) -> Option<PairSettings> {
+fn own_pair(table: &ConfigTable<'_>, wants_acme: bool) -> Option<PairSettings> {
     let texts = [
         "PEM file with the server's certificate, followed by its intermediates. `tidegate check` names the sections that are left out. \
-         Required unless certificates or cert_dir is set.",
+         Required unless acme, certificates or cert_dir is set.",
         "PEM file with the private key of cert, without a passphrase: PKCS#8, PKCS#1 or SEC1; RSA with 2048 to 8192 bits, EC on P-256, \
          P-384 or P-521, Ed25519, or ML-DSA. It can be the same file as cert. Required with cert.",
     ];
-    let is_needed = !table.has("certificates") && !table.has("cert_dir");
+    let is_needed = !wants_acme && !table.has("certificates") && !table.has("cert_dir");
     pair(table, is_needed, KeyDefault::Example, texts)
 }
 

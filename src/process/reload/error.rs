@@ -2,8 +2,8 @@
 
 use crate::admin::{AdminBindError, AdminStartError};
 use crate::config::ConfigErrors;
-use crate::name_server::NameBindError;
 use crate::process::listener_set::ListenerError;
+use crate::process::side_servers::SideBindError;
 use std::io;
 use std::time::Duration;
 use tidegate_api::views::ChangeView;
@@ -19,8 +19,8 @@ pub(super) enum ReloadError {
     Listeners(Vec<ListenerError>),
     AdminBind(AdminBindError),
     AdminStart(AdminStartError),
-    NameBind(NameBindError),
-    NameServer(io::Error),
+    SideBind(SideBindError),
+    SideServer(io::Error),
     Cluster(ClusterError),
     /// The files were not read within this time.
     Timeout(Duration),
@@ -38,8 +38,8 @@ impl ReloadError {
             Self::Listeners(errors) => errors.iter().flat_map(listener_mistakes).collect(),
             Self::AdminBind(error) => vec![Chain(error).to_string()],
             Self::AdminStart(error) => vec![Chain(error).to_string()],
-            Self::NameBind(error) => vec![Chain(error).to_string()],
-            Self::NameServer(error) => vec![Chain(error).to_string()],
+            Self::SideBind(error) => vec![Chain(error).to_string()],
+            Self::SideServer(error) => vec![Chain(error).to_string()],
             Self::Cluster(error) => vec![Chain(error).to_string()],
             Self::Timeout(limit) => {
                 vec![format!("the files were not read within {} s", limit.as_secs())]

@@ -18,9 +18,9 @@ pub(crate) use transaction::needs_restart;
 
 use super::admin_server::AdminServer;
 use super::listener_set::{ListenerSet, PreparedListeners};
+use super::side_servers::SideServers;
 use super::watch::schedule::FileWatch;
 use crate::config::{Config, ConfigError, InstanceSettings, LogSettings};
-use crate::name_server::NameServer;
 use crate::running::active_config::{ActiveConfig, ConfigDrift, refused};
 use crate::running::cluster_link;
 use crate::running::limits::ResourceLimits;
@@ -35,6 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tidegate_api::orders::ReloadOrder;
 use tidegate_api::views::ReloadView;
+use tidegate_brokers::discovery::Resolver;
 use tidegate_runtime::log;
 use tidegate_runtime::metrics::{self, DescriptorEncoder, Families, Metrics};
 use tokio::sync::watch;
@@ -50,7 +51,7 @@ pub(crate) struct Reloader {
     pub(crate) pools: PoolSet,
     pub(crate) pool_deps: PoolDependencies,
     pub(crate) tier: Tier,
-    pub(crate) names: NameServer,
+    pub(crate) side: SideServers,
     pub(crate) files: FileWatch,
     pub(crate) counts: ReloadCounts,
 }
@@ -93,9 +94,9 @@ impl Reloader {
             return refused(vec!["there is no configuration file".to_owned()]);
         };
         let (active, workers) = (listeners.active.load_full(), listeners.worker_slots.len());
-        let name_sockets = self.names.sockets().to_vec();
+        let side_sockets = self.side.sockets();
         let reading =
-            transaction::prepare(path, Arc::clone(&running), active, name_sockets, workers);
+            transaction::prepare(path, Arc::clone(&running), active, side_sockets, workers);
         // Both may take seconds, and the operator does not wait for their sum.
         let (prepared, mut warnings) = match order {
             ReloadOrder::Take => tokio::join!(reading, self.files.load_lists()),
@@ -171,7 +172,7 @@ impl Reloader {
             active_config,
             listeners: opened,
             admin_socket,
-            name_sockets,
+            side_sockets,
             warnings,
             ..
         } = prepared;
@@ -195,6 +196,7 @@ impl Reloader {
             // Read at each use.
             drain: _,
             name_server: _,
+            acme: _,
             shown: _,
             lockouts: _,
             instance:
@@ -216,7 +218,7 @@ impl Reloader {
         let moved =
             admin_socket.map(|socket| AdminServer::start(&admin_settings, &admin.backend, socket));
         let moved = moved.transpose().map_err(ReloadError::AdminStart)?;
-        self.names.serve(name_sockets).map_err(ReloadError::NameServer)?;
+        self.side.serve(side_sockets).map_err(ReloadError::SideServer)?;
         if let (Some(cluster), Some(settings)) = (&cluster, cluster_settings) {
             cluster.configure(settings).map_err(ReloadError::Cluster)?;
         }
@@ -226,8 +228,7 @@ impl Reloader {
         }
         let dns_changed = old.dns != *dns;
         if dns_changed {
-            let resolver = tidegate_brokers::discovery::Resolver::new(dns);
-            self.pool_deps.resolver.store(Arc::new(resolver));
+            self.pool_deps.resolver.store(Arc::new(Resolver::new(dns)));
         }
         self.limits.change(new);
         self.pools.change(|before| self.change_pools(before, new, dns_changed));

@@ -5,9 +5,9 @@
 use super::error::ReloadError;
 use crate::admin;
 use crate::config::{self, Config, ConfigError, LoadedConfig, PoolConfig, System};
-use crate::name_server::{self, NameSocket};
 use crate::process::handover::InheritedSockets;
 use crate::process::listener_set::{self, PreparedListeners};
+use crate::process::side_servers::SideSockets;
 use crate::running::active_config::ActiveConfig;
 use crate::running::listeners::ActiveListener;
 use std::net::TcpListener;
@@ -47,7 +47,7 @@ pub(super) struct PreparedReload {
     pub(super) listeners: PreparedListeners,
     /// For a new address of the admin API.
     pub(super) admin_socket: Option<TcpListener>,
-    pub(super) name_sockets: Vec<Arc<NameSocket>>,
+    pub(super) side_sockets: SideSockets,
     pub(super) changes: Vec<ChangeView>,
     pub(super) warnings: Vec<ConfigError>,
 }
@@ -57,12 +57,12 @@ pub(super) async fn prepare(
     path: PathBuf,
     running: Arc<ActiveConfig>,
     active: Arc<Vec<ActiveListener>>,
-    name_sockets: Vec<Arc<NameSocket>>,
+    side_sockets: SideSockets,
     workers: usize,
 ) -> Result<PreparedReload, ReloadError> {
     let reading = async {
         wait_until_written(&path).await;
-        tokio::task::spawn_blocking(move || read(&path, &running, &active, &name_sockets, workers))
+        tokio::task::spawn_blocking(move || read(&path, &running, &active, &side_sockets, workers))
             .await
     };
     match tokio::time::timeout(TIMEOUT, reading).await {
@@ -86,7 +86,7 @@ fn read(
     path: &Path,
     running: &ActiveConfig,
     active: &[ActiveListener],
-    name_sockets: &[Arc<NameSocket>],
+    side_sockets: &SideSockets,
     workers: usize,
 ) -> Result<PreparedReload, ReloadError> {
     let loaded = config::load_with(path, &System);
@@ -108,12 +108,12 @@ fn read(
         let bound = admin::bind(&config.admin).map_err(ReloadError::AdminBind)?;
         Some(bound)
     };
-    let name_sockets = name_server::prepare(&config, name_sockets, |_| None);
+    let side_sockets = side_sockets.prepare(&config, &mut InheritedSockets::default());
     Ok(PreparedReload {
         active_config: ActiveConfig::new(&config, Some(digest)),
         listeners,
         admin_socket,
-        name_sockets: name_sockets.map_err(ReloadError::NameBind)?,
+        side_sockets: side_sockets.map_err(ReloadError::SideBind)?,
         changes,
         warnings,
     })

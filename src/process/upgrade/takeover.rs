@@ -1,13 +1,18 @@
 //! The steps of an upgrade in the new process. The messages are in [`crate::process::handover`].
 
 use super::migration::MigrationReceiver;
+use crate::acme::certificate_for_start;
 use crate::admin::history::MetricHistory;
 use crate::config::Config;
 use crate::process::handover::{HandoverError, HandoverSocket, OldProcess};
+use crate::process::listener_set::PreparedListeners;
 use crate::process::systemd::service;
+use crate::running::acme_exchange::ServedCertificate;
+use crate::running::folders::state_folder;
 use crate::running::pool_set::PoolSet;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_relay::goodbye::Returns;
@@ -120,4 +125,25 @@ fn open(config: &Config) -> Option<HandoverSocket> {
     let path = service::handover_path(&config.instance)?;
     let failed = |error| tracing::warn!(%error, path = %path.display(), "instance.handover: no new process can take over");
     HandoverSocket::open(&path).map_err(failed).ok()
+}
+
+/// The stored certificate of `[acme]`, with which the listeners begin.
+///
+/// # Errors
+/// There is none, and a takeover would therefore stop a listener that serves clients.
+pub(crate) fn first_certificate(
+    config: &Config,
+    configuration: Option<&Path>,
+    listeners: &PreparedListeners,
+    is_upgrade: bool,
+) -> Result<Option<ServedCertificate>, String> {
+    let stored = config.acme.as_ref().zip(state_folder(config, configuration));
+    let stored =
+        stored.and_then(|(acme, folder)| certificate_for_start(&folder, &acme.subject, is_upgrade));
+    match listeners.inheriting_with_acme().filter(|_| is_upgrade && stored.is_none()) {
+        Some(listener) => Err(format!(
+            "listener {listener}: no certificate of [acme] is stored yet; upgrade with the former certificate, and change to [acme] by a reload"
+        )),
+        None => Ok(stored),
+    }
 }

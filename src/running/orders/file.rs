@@ -5,7 +5,7 @@
 //! the same reason, a copy stays of one that is so old that other members' orders may replace it.
 
 use crate::config::Config;
-use crate::running::folders::folder;
+use crate::running::folders::state_folder;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::io::ErrorKind::{NotADirectory, NotFound};
@@ -20,9 +20,6 @@ use tidegate_tier::orders::freshness::{Downtime, Freshness};
 use tidegate_tier::orders::lifted::LiftedOrders;
 use tidegate_tier::orders::{Order, RETENTION_MS};
 use tokio::sync::watch;
-
-/// Set by systemd for a unit with `StateDirectory=`.
-const STATE_VARIABLE: &str = "STATE_DIRECTORY";
 
 /// How often a running instance updates the time in the file. Orders in an older file may have been
 /// revoked and forgotten elsewhere.
@@ -100,16 +97,9 @@ impl Collector for StoreErrorCollector {
 }
 
 impl OrderFile {
-    /// In `instance.state_dir`, in systemd's state directory, or beside the configuration. `None`:
-    /// embedded in another program.
+    /// `None`: there is no folder for the state.
     pub(crate) fn of(config: &Config, configuration: Option<&Path>) -> Option<Self> {
-        let folder = match (&config.instance.state_dir, configuration) {
-            (Some(folder), _) => folder.clone(),
-            (None, None) => return None,
-            // The parent of a relative path such as `tidegate.toml` is empty.
-            (None, Some(file)) => folder(STATE_VARIABLE)
-                .or_else(|| Some(std::path::absolute(file).ok()?.parent()?.to_owned()))?,
-        };
+        let folder = state_folder(config, configuration)?;
         let name = format!("{}{SUFFIX}", config.instance.name);
         Some(Self {
             path: folder.join(name),

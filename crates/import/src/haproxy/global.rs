@@ -1,7 +1,7 @@
 //! The sections other than `defaults`, `frontend`, `backend` and `listen`.
 
 use super::section::HaproxySections;
-use super::store::{BaseFolders, CertificateStores};
+use super::store::{ACME, BaseFolders, CertificateStores};
 use super::{bind, keywords};
 use crate::differences::{BROKER_TLS, ONLY_IPV6, RECORD_SIZE, SESSION_LIFETIME, SOCKET_BUFFERS};
 use crate::ledger::{Difference, Line, Statement, WordLedger, is_listed};
@@ -14,7 +14,7 @@ use crate::value::size;
 use std::collections::HashSet;
 
 /// Keywords about the process of HAProxy.
-const NO_EFFECT: &str = "busy-polling chroot cluster-secret cpu-* daemon debug description expose-* external-check fd-hard-limit gid grace group \
+const NO_EFFECT: &str = "acme.scheduler busy-polling chroot cluster-secret cpu-* daemon debug description expose-* external-check fd-hard-limit gid grace group \
     h1-* httpclient.* insecure-* issuers-chain-path limited-quic localpeer log log-* master-worker max-spread-checks maxcomp* maxpipes maxzlibmem \
     mworker-max-reloads nbproc no no-quic node noepoll nogetaddrinfo nokqueue nopoll noreuseport nosplice numa-cpu-mapping \
     ocsp-update.* pidfile pp2-never-send-local profiling.* quiet server-state-* set-dumpable setcap \
@@ -50,7 +50,7 @@ const DIFFERENCES: [Difference; 2] = [
 
 /// Sections that have no effect unless a line of a proxy refers to them, which is then reported.
 const SECTIONS_WITHOUT_EFFECT: &str =
-    "userlist mailers program http-errors ring cache fcgi-app log-forward log-profile traces acme";
+    "userlist mailers program http-errors ring cache fcgi-app log-forward log-profile traces";
 
 const ONLY_IPV4: &str =
     "tidegate prefers IPv4, but uses the IPv6 addresses of a name when no IPv4 address answers";
@@ -233,6 +233,10 @@ fn other_sections(sections: &HaproxySections, config: &mut DraftConfig<'_>) {
             "peers" => {
                 let text = "the instances share their counts with a [cluster] table (docs/tier.md)";
                 config.notes.explain(section.pos, "peers", text);
+                section.settle();
+            }
+            "acme" => {
+                config.notes.todo(section.pos, "acme", ACME);
                 section.settle();
             }
             kind if kind == "resolvers" || is_listed(SECTIONS_WITHOUT_EFFECT, kind) => {

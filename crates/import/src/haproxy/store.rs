@@ -15,14 +15,17 @@ pub(super) const NOT_STORED: &str = "no crt-store loads this certificate; write 
 /// Parameters that `load` and `ssl-f-use` have in common.
 pub(super) const FILE_PARAMETERS: &str = "acme alias crt domains issuer key ocsp ocsp-update sctl";
 
+/// Parameters of a certificate that HAProxy orders itself.
+pub(super) const ACME_PARAMETERS: &str = "acme domains";
+
+/// The TODO for those parameters and for an `acme` section. Only the operator can accept the CA's
+/// terms, so the import writes no table.
+pub(super) const ACME: &str = "not converted, so nothing renews the files that HAProxy has ordered. Write a table [acme] with the domains as names, and acme = true in place of cert and key in the listener's tls. Wildcards, DNS challenges and external accounts need lego instead (docs/acme.md)";
+
 const DIFFERENCES: [Difference; 3] = [
     ("ocsp", NoteLevel::Todo, NO_STAPLING),
     ("sctl", NoteLevel::Todo, "tidegate sends only the timestamps that are in the certificate"),
-    (
-        "acme",
-        NoteLevel::Todo,
-        "tidegate renews no certificates; let an ACME client write the files, which are then used within seconds",
-    ),
+    (ACME_PARAMETERS, NoteLevel::Todo, ACME),
 ];
 
 /// `crt-base` and `key-base`.
@@ -39,7 +42,7 @@ impl BaseFolders<'_> {
         if parameters.take("ocsp-update") == Some("on") {
             parameters.report("ocsp-update", NoteLevel::Todo, NO_STAPLING);
         }
-        parameters.ignore("domains issuer");
+        parameters.ignore("issuer");
         let path = join(self.certificates, parameters.take("crt")?);
         Some(match parameters.take("key") {
             Some(key) => pair(path, join(self.keys, key)),

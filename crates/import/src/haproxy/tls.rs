@@ -3,7 +3,7 @@
 use super::acl;
 use super::global::Global;
 use super::parameters::{Parameter, Parameters};
-use super::store::{self, FILE_PARAMETERS, NOT_STORED};
+use super::store::{self, ACME, ACME_PARAMETERS, FILE_PARAMETERS, NOT_STORED};
 use crate::certificates::{self, Negotiable};
 use crate::differences::{NO_STAPLING, SESSION_LIFETIME};
 use crate::ledger::{Difference, Line, WordLedger, is_listed};
@@ -251,7 +251,9 @@ fn crt_list(list: &Parameter<'_>, bind: &Parameters<'_>, files: &dyn FileAccess)
         for option in options.chunks(2) {
             let (name, value) = (option.first().unwrap_or(&""), option.get(1).copied());
             let is_same = bind.named(&[name]).last().is_some_and(|own| Some(own.value) == value);
-            if !is_same && !is_listed("alpn npn ocsp-update", name) {
+            if is_listed(ACME_PARAMETERS, name) {
+                list.report(NoteLevel::Todo, ACME);
+            } else if !is_same && !is_listed("alpn npn ocsp-update", name) {
                 let text = format!(
                     "{path} has its own `{name}`; tidegate chooses a certificate by the names in it, so settings by the names in this list cannot be carried over"
                 );

@@ -43,6 +43,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Whether the listener serves the certificate of `[acme]`, which it may have to wait for.
+    pub fn has_acme(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.acme.is_some())
+    }
+
     /// All pools that the listener's clients may go to, without their fallbacks. Some may be there
     /// twice.
     pub fn pools(&self) -> impl Iterator<Item = &str> {

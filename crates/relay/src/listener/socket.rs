@@ -21,7 +21,7 @@ pub struct BindError {
 }
 
 /// Binds `count` sockets to one port. `is_port_ours`: another listener of this instance has the
-/// port on another address.
+/// port on another address. With `acme`, call [`listen`] once there is a certificate.
 pub fn bind_all(
     settings: &Settings,
     count: usize,
@@ -39,7 +39,9 @@ pub fn bind_all(
     let mut sockets = Vec::with_capacity(count);
     for _ in 0..count {
         let socket = bind(addr, true).map_err(failed)?;
-        listen(&socket, settings).map_err(failed)?;
+        if !settings.has_acme() {
+            listen(&socket, settings).map_err(failed)?;
+        }
         addr = socket.local_addr().map_err(failed)?;
         sockets.push(socket);
     }

@@ -132,6 +132,8 @@ pub enum ProblemCause {
     ClientsDropped,
     /// Two instances reach each other only through others.
     Indirect,
+    /// The tier has not got its automatic certificate, or cannot renew it.
+    CertificateOrder,
     /// A certificate expires soon.
     CertificateExpires,
     /// Changed certificates, address lists or token files cannot be used.
@@ -147,6 +149,8 @@ pub enum ProblemCause {
     RoutingProbeRefused,
     /// The brokers' API does not let tidegate ask about evacuations.
     ApiKeyRefused,
+    /// The automatic certificate cannot be stored.
+    CertificateUnstored,
     /// Runtime overrides cannot be saved.
     OrdersUnsaved,
     /// A configuration file is not active.
@@ -229,6 +233,8 @@ impl Problem {
             | C::BrokerVanished => ProblemSection::Brokers,
             C::StalledSubscriber | C::SharedClientId | C::ClientsDropped => ProblemSection::Busiest,
             C::CertificateInvalid
+            | C::CertificateOrder
+            | C::CertificateUnstored
             | C::CertificateExpires
             | C::FilesRefused
             | C::DenyFileEmpty

@@ -11,11 +11,12 @@
 //! `wills`, `slowness`, `zones`, `floor` (generated arrivals, beside other balancers) and `fuzz`
 //! (random faults). `name` has a model of its own, with resolvers, and so has `hellos`, the storm
 //! of impatient TLS clients. `routing` has generated splits of the brokers' cluster, and
-//! `keepalive` the probes of a quiet fleet.
+//! `keepalive` the probes of a quiet fleet. `acme` plays years of renewals.
 //!
 //! `TIDEGATE_SIM_SEED=17 scripts/sim.sh 1 fuzz` replays one seed. `scripts/sim.sh 5000` runs
 //! everything in full size, on fresh seeds.
 
+mod acme;
 mod bans;
 mod clients;
 mod clock;

@@ -23,7 +23,7 @@ pub(crate) const A_CERTIFICATE: ExpectedContent = ExpectedContent {
 const A_KEY: ExpectedContent =
     ExpectedContent { what: "the private key", is_trust_anchor: false, is_long: false };
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct CertificatePair {
     pub(crate) certified: Arc<CertifiedKey>,
     /// For a key on P-384 or P-521.
