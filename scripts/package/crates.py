@@ -19,19 +19,12 @@ def rustc(*arguments: str) -> str:
 
 def program_and_libraries(target: str | None) -> tuple[Crate, list[Crate]]:
     """Leaves out build and test dependencies. The default target is this host."""
-    command = ["cargo", "metadata", "--locked", "--format-version", "1", "--filter-platform", target or rustc("--print", "host-tuple")]
+    target = target or rustc("--print", "host-tuple")
+    command = ["cargo", "metadata", "--locked", "--format-version", "1", "--filter-platform", target]
     metadata = json.loads(subprocess.check_output(command, cwd=ROOT))
-    crates = {crate["id"]: crate for crate in metadata["packages"]}
-    nodes = {node["id"]: node for node in metadata["resolve"]["nodes"]}
-    program = metadata["resolve"]["root"]
-    used, left = set(), [program]
-    while left:
-        one = left.pop()
-        if one in used:
-            continue
-        used.add(one)
-        for dependency in nodes[one]["deps"]:
-            if any(kind["kind"] is None for kind in dependency["dep_kinds"]):
-                left.append(dependency["pkg"])
-    libraries = [crates[one] for one in used - {program}]
-    return crates[program], sorted(libraries, key=lambda crate: (crate["name"], crate["version"]))
+    # The graph of `cargo metadata` also has optional dependencies that no feature turns on.
+    command = ["cargo", "tree", "--locked", "--edges", "normal", "--prefix", "none", "--target", target]
+    compiled = {tuple(line.split()[:2]) for line in subprocess.check_output(command, cwd=ROOT, text=True).splitlines()}
+    used = {crate["id"]: crate for crate in metadata["packages"] if (crate["name"], f"v{crate['version']}") in compiled}
+    program = used.pop(metadata["resolve"]["root"])
+    return program, sorted(used.values(), key=lambda crate: (crate["name"], crate["version"]))

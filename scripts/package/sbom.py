@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Prints a software bill of materials in CycloneDX 1.5: scripts/package/sbom.py BINARY [RUST TARGET] >sbom.cdx.json
 
-It lists every crate that `cargo metadata` reports as compiled into the program, with its licence and checksum. Build and test dependencies
+It lists every crate that `cargo tree` reports as compiled into the program, with its licence and checksum. Build and test dependencies
 are omitted.
 """
 
