@@ -28,6 +28,7 @@ command_acceptance() {
 
     need mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx openssl=openssl ip=iproute2 \
         nft=nftables setpriv=util-linux busybox=busybox "$NGINX_STREAM=libnginx-mod-stream" "$FAKETIME=libfaketime"
+    case $tests in . | test_automatic_certificate.py*) need pebble=pebble ;; esac
     if [[ " $* " != *" --quick "* ]]; then
         case $tests in . | test_websocket.py*) need chromium=chromium node=nodejs /usr/share/nodejs/mqtt=node-mqtt && need_paho_java ;; esac
         case $tests in . | test_floating_address.py*) need keepalived=keepalived curl=curl sysctl=procps && need_newer_keepalived ;; esac
@@ -53,10 +54,10 @@ command_acceptance() {
 command_acme() {
     docker info >/dev/null || exit 2
     find_programs
-    need pebble=pebble named=bind9 dig=bind9-dnsutils curl=curl
+    need pebble=pebble named=bind9 dig=bind9-dnsutils mosquitto_sub=mosquitto-clients
     need_python
     rm -rf "$target_dir/acme"
-    "$scripts_dir/build-deb.sh" --binary "$(realpath "$(command -v "$TIDEGATE")")" --out "$target_dir/acme"
+    "$scripts_dir/build-deb.sh" --binary "$(realpath "$(command -v "$TIDEGATE")")" --no-licenses --out "$target_dir/acme"
     DEB=$(echo "$target_dir"/acme/*.deb) exec python3 -m pytest --verbose --capture=no "$scripts_dir/testbed/acceptance/acme.py" "$@"
 }
 

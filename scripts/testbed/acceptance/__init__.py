@@ -8,6 +8,7 @@
     flood       a flood of connections, as a process of its own
     sensors     clients that publish and close, as a process of their own
     probes      health checks, as a process of their own
+    pebble      a CA that speaks ACME, and a proxy that gives it faults
     programs/   clients in other languages
 
 A test waits for conditions. It lets time pass only to show that something does not happen, or to measure a rate.

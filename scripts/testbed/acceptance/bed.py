@@ -6,6 +6,7 @@ In the configuration of any server, $folder stands for the folder of the test. I
 import asyncio
 import contextlib
 import inspect
+import json
 import socket
 import time
 from collections.abc import Callable, Sequence
@@ -25,6 +26,7 @@ REPOSITORY = Path(__file__).parents[3]
 # The address of a single instance, and those of a tier.
 LB = "127.0.0.10"
 TIER = (LB, "127.0.0.11", "127.0.0.12")
+SEEDS = TIER[:2]
 # The addresses of brokers.
 A, B, C, D = "127.0.0.21", "127.0.0.22", "127.0.0.23", "127.0.0.24"
 # The address of HAProxy or NGINX.
@@ -149,24 +151,29 @@ class Bed:
         return instance
 
     async def tier(
-        self, text: str, hosts: tuple[str, ...] = TIER, other_binary: str | None = None, token_file: Path | None = None
+        self,
+        text: str,
+        hosts: tuple[str, ...] = TIER,
+        other_binary: str | None = None,
+        token_file: Path | None = None,
+        seeds: tuple[str, ...] = SEEDS,
     ) -> list[Instance]:
         """Starts the members of a cluster, and waits until they know each other."""
         await run(other_binary or binary(), "keygen", str(self.folder / "gossip.keys"))
         members = [self.instance(f"lb-{index}", host) for index, host in enumerate(hosts)]
         for member in members:
             member.token_file = token_file
-            configure(member, cluster(self.gossip_port) + text)
+            configure(member, cluster(self.gossip_port, seeds) + text)
         await asyncio.gather(*(start(member, other_binary) for member in members))
         for member in members:
             await eventually(lambda: member.get("status"), lambda status: status["members"] == len(members))
         return members
 
 
-def cluster(gossip_port: int) -> str:
+def cluster(gossip_port: int, seeds: tuple[str, ...] = SEEDS) -> str:
     return f"""\
 cluster.bind = "$host:{gossip_port}"
-cluster.seeds = ["{TIER[0]}:{gossip_port}", "{TIER[1]}:{gossip_port}"]
+cluster.seeds = {json.dumps([f"{seed}:{gossip_port}" for seed in seeds])}
 cluster.keys_file = "gossip.keys"
 """
 
