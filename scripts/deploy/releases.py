@@ -4,6 +4,7 @@ Each check yields its faults. A copy of the chart stands in for a cluster: its `
 """
 
 import base64
+import copy
 import json
 import pathlib
 import re
@@ -98,6 +99,18 @@ def lost(old: Any, new: Any, path: str = "") -> Iterator[str]:
         yield f"{path}: {old!r} became {new!r}"
 
 
+def without_texts(objects: Any) -> Any:
+    """Leaves only the uid of the dashboard, and no description of an alert. A release may change what people read."""
+    objects = copy.deepcopy(objects)
+    for found in of_kind(objects, "ConfigMap").values():
+        if dashboard := found["data"].get("tidegate.json"):
+            found["data"]["tidegate.json"] = json.loads(dashboard)["uid"]
+    for found in of_kind(objects, "PrometheusRule").values():
+        for rule in (rule for group in found["spec"]["groups"] for rule in group["rules"]):
+            rule.get("annotations", {}).pop("description", None)
+    return objects
+
+
 def released_values(released: pathlib.Path, sets: dict[str, Json]) -> Iterator[str]:
     """The values of the released chart give the same configuration, and objects that have all they had."""
     for name, values in sets.items():
@@ -112,7 +125,7 @@ def released_values(released: pathlib.Path, sets: dict[str, Json]) -> Iterator[s
             pod = workload["spec"]["template"]["spec"]
             pod["volumes"] = [volume for volume in pod["volumes"] if volume["name"] != "config"]
         for way, new in (("values", render(values)), ("--reuse-values", render_in({}, values, defaults=released))):
-            yield from (f"{name}, {way}: {path}" for path in lost(old, new))
+            yield from (f"{name}, {way}: {path}" for path in lost(without_texts(old), without_texts(new)))
             if configuration(new) != wanted:
                 yield f"{name}, {way}: the configuration has changed to {configuration(new)}"
 
