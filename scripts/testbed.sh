@@ -133,11 +133,13 @@ command_cluster-cost() {
 #   testbed.sh compare [SEED | FIRST-LAST | hang | suspend]... [--seconds N] [--jobs N] [--print] [--control]
 #   testbed.sh compare closes [SEED | FIRST-LAST]... [--only KIND]... [--kinds N] [--holds off | on] [--jobs N] [--print]
 #   testbed.sh compare separate [SEED | FIRST-LAST]... [--jobs N] [--print] [--control]
+#   testbed.sh compare upgrades [SEED | FIRST-LAST]... [--jobs N] [--print]
 #
 # `hang` is a fixed script: one of three brokers hangs for 30 s under 50 new clients a second.
 # `suspend` is another: two of three brokers keep their clients and take no new ones for 23 s.
 # The second form closes generated clients in each planned way, without holds and with them, and checks the guarantees of docs/wills.md.
 # The third has brokers that share nothing: with a backup, with sticky clients, and with names whose addresses change.
+# The fourth has a second tidegate in HAProxy's place, which is never upgraded. All answers have to be equal.
 #
 # Exits with 0 if no outcome is worse behind tidegate, with 1 if one is, and with 2 if a seed has no result.
 # docs/contributors/testing.md has the method.
@@ -147,6 +149,8 @@ command_compare() {
     elif [ "${1-}" = separate ]; then
         need dnsmasq=dnsmasq-base || exit 2
         launch separate "${@:2}"
+    elif [ "${1-}" = upgrades ]; then
+        launch upgrades "${@:2}"
     fi
     launch compare "$@"
 }

@@ -16,7 +16,7 @@ RELEASE = [
     # The machine's load does not change these results.
     _stage("simulations syscalls", "untimed imports chains deploy guide page"),
     # In real time.
-    _stage("instructions packages neighbours timed acceptance compare outages arm64 compose containers emqx"),
+    _stage("instructions packages neighbours timed acceptance compare upgrades outages arm64 compose containers emqx"),
 ]
 
 WEEKLY = [
@@ -30,5 +30,6 @@ WEEKLY = [
     # These mostly wait, and those after them need the cores.
     _stage("names", "incidents libraries split", "everyday soak", "acme"),
     _stage("full-acceptance"),
-    _stage("demo devices resumption lookups training compare closes separate fairness storm scale distance emqx-starts memory ports flood"),
+    _stage("demo devices resumption lookups training compare closes separate more-upgrades"),
+    _stage("fairness storm scale distance emqx-starts memory ports flood"),
 ]

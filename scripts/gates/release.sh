@@ -183,6 +183,8 @@ acceptance_with() {
 
 run_compare() { testbed compare 3 19 26 hang suspend "$(seeds 7)"; }
 
+run_upgrades() { isolated compare upgrades 1-24; }
+
 run_outages() { isolated outages; }
 
 run_containers() {

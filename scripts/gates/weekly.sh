@@ -109,6 +109,8 @@ run_demo() { in_real_time cargo demo --once; }
 
 run_closes() { testbed compare closes 1 "$(seeds 2)"; }
 
+run_more-upgrades() { isolated compare upgrades "$(seeds 100)"; }
+
 run_separate() { isolated compare separate "$(seeds 20)"; }
 
 run_distance() {

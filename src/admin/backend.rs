@@ -100,6 +100,16 @@ pub trait AdminBackend: Send + Sync + 'static {
         query: InstanceLevelQuery,
     ) -> Result<InstanceLevelView, InstanceObstacle>;
 
+    /// Returns when the old processes have read their orders and sent their news, or are silent.
+    /// `with_traffic`: also the byte counters of their single connections.
+    fn catch_up(&self, _with_traffic: bool) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(std::future::ready(()))
+    }
+
+    /// Ends the old processes of this instance, and closes at most `rate` of their clients a second
+    /// over the whole tier. Returns how many those are.
+    fn retire(&self, rate: Option<u32>) -> usize;
+
     /// The jobs of this instance that close connections.
     fn closing(&self) -> ClosingView;
 

@@ -19,7 +19,7 @@ pub(super) async fn closing_of_tier(backend: &dyn AdminBackend) -> ClosingView {
         let response = responses.iter().find(|response| response.member == member.member);
         if let Some(view) = response.and_then(MemberResponse::read::<ClosingView>) {
             (member.answered, member.is_cut) = (true, view.is_cut);
-            // An old process has the name of its instance, and another one as a member.
+            // An old process of 0.9.0 has the name of its instance, and another one as a member.
             let instance = || member.member.clone();
             all.jobs
                 .extend(view.jobs.into_iter().map(|job| JobView { instance: instance(), ..job }));
@@ -31,6 +31,7 @@ pub(super) async fn closing_of_tier(backend: &dyn AdminBackend) -> ClosingView {
             if !is_old_process(&member.member) {
                 all.old_processes.extend(view.old_processes);
             }
+            all.working_old_processes.extend(view.working_old_processes);
         }
     }
     all

@@ -143,6 +143,24 @@ fn refuse_foreign(foreign: ForeignHeader, name: &str) -> ApiReply {
     }
 }
 
+/// Whether the old processes are asked first, and if so, whether for the traffic of their single
+/// connections. A list of clients asks by itself.
+const fn needs_news(route: &Route<'_>) -> Option<bool> {
+    match route {
+        Route::Level(_) => Some(true),
+        Route::Metrics
+        | Route::Status
+        | Route::Listeners
+        | Route::Closing
+        | Route::Ban
+        | Route::BanName
+        | Route::Kick(_)
+        | Route::Empty(_)
+        | Route::Retire => Some(false),
+        _ => None,
+    }
+}
+
 pub(super) async fn respond(
     api: &AdminApi,
     admitted: AdmittedRequest<'_>,
@@ -150,14 +168,13 @@ pub(super) async fn respond(
     peer: SocketAddr,
 ) -> ApiReply {
     let backend = &*api.backend;
+    if let Some(with_traffic) = needs_news(&admitted.route) {
+        backend.catch_up(with_traffic).await;
+    }
     match admitted.route {
         Route::Page => page(),
         Route::Health => text(StatusCode::OK, "text/plain; charset=utf-8", "ok\n".into()),
-        Route::Ready => {
-            let ready = backend.ready();
-            let status = if ready.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-            json(status, &ready)
-        }
+        Route::Ready => ready(backend),
         Route::Metrics => scrape(api, &request.headers).await,
         Route::Status => {
             json(StatusCode::OK, &StatusView { may_write: admitted.may_write, ..backend.status() })
@@ -169,6 +186,7 @@ pub(super) async fn respond(
         Route::Pool(name) => pool(backend, &name),
         Route::Members => json(StatusCode::OK, &json!(backend.members())),
         Route::LevelInstances => reconnects::level_instances(backend, request, peer).await,
+        Route::Retire => reconnects::retire(backend, request, peer).await,
         Route::Name => json(StatusCode::OK, &backend.own_name()),
         Route::Acme => json(StatusCode::OK, &backend.acme()),
         Route::Renew => renew(backend, request, peer),
@@ -180,10 +198,10 @@ pub(super) async fn respond(
         Route::History => history(backend, request).await,
         Route::Closing => closing(backend, request.uri.query().unwrap_or("")).await,
         Route::Drains => json(StatusCode::OK, &json!(DrainsView { drains: backend.drains() })),
-        Route::Bans => json(
-            StatusCode::OK,
-            &json!(BansView { bans: backend.bans(), names: backend.name_bans() }),
-        ),
+        Route::Bans => {
+            let bans = BansView { bans: backend.bans(), names: backend.name_bans() };
+            json(StatusCode::OK, &json!(bans))
+        }
         Route::Ban => match bans::parse(request.uri.query().unwrap_or("")) {
             Ok(order) => ban(api, &order, peer).await,
             Err(part) => {
@@ -214,6 +232,12 @@ pub(super) async fn respond(
         Route::Events => events(&api.backend, request).await,
         Route::Log(level) => log(backend, &level, request, peer),
     }
+}
+
+fn ready(backend: &dyn AdminBackend) -> ApiReply {
+    let ready = backend.ready();
+    let status = if ready.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    json(status, &ready)
 }
 
 async fn problems(api: &AdminApi, request: &Parts) -> ApiReply {

@@ -59,6 +59,15 @@ const fn is_look(request: &MemberRequest) -> bool {
 
 /// Leaves the work to the walker, because this is the control thread.
 pub(super) async fn respond(api: &AdminApi, request: MemberRequest) -> Option<String> {
+    // A request to load files has to be answered within moments.
+    let needs_news = !is_look(&request)
+        && !matches!(
+            request,
+            MemberRequest::Reload(_) | MemberRequest::LoadFiles | MemberRequest::Status
+        );
+    if needs_news {
+        api.backend.catch_up(matches!(request, MemberRequest::Level { .. })).await;
+    }
     match request {
         MemberRequest::Reload(order) => {
             Some(reload_for_member(&*api.backend, order, REPLY_BYTES_MAX).await)
@@ -102,6 +111,7 @@ pub(super) fn respond_to_member(
             history::fitted(|query| backend.history(query), query, bytes_max)
         }
         MemberRequest::Kick { selector, rate } => closes(backend.kick(&selector, rate)),
+        MemberRequest::Retire { rate } => closes(backend.retire(rate)),
         MemberRequest::CountBanned(network) => {
             Some(json!(backend.count_banned(network)).to_string())
         }

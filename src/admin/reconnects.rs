@@ -1,4 +1,4 @@
-//! Routes that make clients reconnect, on all members: `kick`, `empty` and `level`.
+//! Routes that make clients reconnect, on all members: `kick`, `empty`, `level` and `retire`.
 
 use super::backend::{AdminBackend, WalkingBackend};
 use super::closing::refusal_for_ports;
@@ -43,6 +43,20 @@ pub(super) async fn kick(
     let (own, others) = kicking.await;
     let counts = sum_counts(api.backend.name(), own, vec![others]).await;
     json(StatusCode::OK, &json!(KickView { warnings, ..counts }))
+}
+
+/// Ends the old processes of all instances.
+pub(super) async fn retire(
+    backend: &dyn AdminBackend,
+    request: &Parts,
+    peer: SocketAddr,
+) -> ApiReply {
+    let Ok(rate) = clients::parse_rate(request.uri.query().unwrap_or("")) else {
+        return failure(StatusCode::BAD_REQUEST, "the query is not rate=N", &["?rate=100"]);
+    };
+    tracing::info!(%peer, rate, "operator retires the old processes");
+    let others = backend.query_members(&MemberRequest::Retire { rate });
+    json(StatusCode::OK, &sum_counts(backend.name(), backend.retire(rate), vec![others]).await)
 }
 
 /// Drains an endpoint and closes its clients.

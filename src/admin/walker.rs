@@ -91,9 +91,14 @@ impl AdminApi {
 
     /// A look at the clients, shared with the equal ones that wait.
     pub(super) async fn clients(&self, query: &ClientQuery) -> ClientsView {
+        self.backend.catch_up(query.sort != ClientSort::Connects).await;
         if query.sort == ClientSort::Rate {
             // The wait is here, so that the walker serves others meanwhile.
-            tokio::time::sleep(self.look(WalkingBackend::prepare_rates).await).await;
+            let wait = self.look(WalkingBackend::prepare_rates).await;
+            tokio::time::sleep(wait).await;
+            if !wait.is_zero() {
+                self.backend.catch_up(true).await;
+            }
         }
         let (reply, result) = oneshot::channel();
         let place = place_in(&self.looks).await;

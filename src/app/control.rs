@@ -11,7 +11,7 @@ use crate::admin::problem_log::log_problems;
 use crate::config::Config;
 use crate::process::admin_server::AdminServer;
 use crate::process::control_loop::{ChangeLoop, ControlLoop, Shutdown};
-use crate::process::handover::OldProcess;
+use crate::process::handover::{KeptState, OldProcess};
 use crate::process::listener_set::{ListenerSet, PreparedListeners};
 use crate::process::reload::{ReloadCounts, Reloader};
 use crate::process::side_servers::{SideServers, SideSockets, SideSources};
@@ -23,17 +23,16 @@ use crate::process::watch::schedule::FileWatch;
 use crate::running::active_config::{ActiveConfig, ConfigDrift, ReloadRequest};
 use crate::running::cluster_link::ClusterLink;
 use crate::running::limits::ResourceLimits;
-use crate::running::member_queries::reload_old_processes;
 use crate::running::memory::BufferWatch;
+use crate::running::old_members::{self, OldMemberClients};
 use crate::running::old_processes::OldProcesses;
 use crate::running::orders::file::{OrderFile, StoreErrorCollector, StoreState};
 use crate::running::own_sockets::OwnSockets;
 use crate::running::phase::InstancePhase;
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::PoolDependencies;
-use crate::running::predecessors::Predecessors;
 use crate::running::tier::Tier;
-use crate::running::watched_files::FileWatchHandle;
+use crate::running::watched_files::{FileWatchHandle, FileWatchLink};
 use arc_swap::ArcSwap;
 use std::io;
 use std::net::{TcpListener, UdpSocket};
@@ -87,6 +86,7 @@ struct Joined {
     link: ClusterLink,
     tier: Tier,
     store_state: Option<StoreStateReceiver>,
+    kept: Option<KeptState>,
 }
 
 /// The channels between the admin API, the watches on files, and the reloads.
@@ -150,28 +150,27 @@ impl Control {
             () = signals.stops(1), if takes_over => return Err(StartError::Stopped),
             joined = self.join(&assembly, &cluster_tasks) => joined?,
         };
-        let Joined { link, tier, store_state } = joined;
+        let Joined { link, tier, store_state, kept } = joined;
         let pools = assembly.pools.clone();
         let closer_thread =
             TaskThread::start("tidegate-closer", &tasks).map_err(StartError::Thread)?;
         let closer = assembly.start_closer(&closer_thread.tasks);
-        let (reloads, requests) = mpsc::channel(RELOADS_MAX);
-        let (files, loads) = FileWatchHandle::new();
-        let drift = ConfigDrift::register(&self.metrics);
-        let channels = ConfigChannels { active, drift, reloads, files };
-        channels.files.register(&self.metrics, &self.listeners.active, channels.active.subscribe());
-        self.start_watches(&assembly, &channels, &tasks);
-        let api =
-            self.start_api(assembly.backend(&tier, &closer), store_state, &channels, &tasks)?;
+        let (channels, requests, loads) = self.open_channels(active);
+        self.start_watches(&assembly, &channels, kept.as_ref());
+        let backend = assembly.backend(&tier, &closer);
+        let api = self.start_api(backend, store_state, &channels, &assembly.duties)?;
         let lifecycle = assembly.lifecycle(&tier, &closer);
-        let mut upgrader = assembly.upgrader(link, &tier, closer);
+        let mut upgrader = assembly.upgrader(link, &tier, Arc::clone(&closer));
         // Before the first accept: banned clients already wait in the queues of inherited sockets.
-        upgrader.bans.clone().start(&upgrader.ban_tasks);
+        assembly.bans(&tier, Arc::clone(&closer)).start(&closer.tasks);
         let mut listeners = self.listeners;
         listeners.commit(self.prepared, &self.config, &pools);
+        let records =
+            kept.map(|kept| kept.serve(&listeners, &pools, &closer, channels.active.subscribe()));
+        let record_thread = records.transpose().map_err(StartError::Thread)?;
         if let Some(cluster) = tier.cluster() {
             serve_members(cluster, &api, &cluster_tasks).await;
-            tasks.spawn(reload_old_processes(cluster));
+            tasks.spawn(old_members::reload(cluster));
         }
         let admin = AdminServer::start(&self.config.admin, &api, self.admin_socket)
             .map_err(StartError::Admin)?;
@@ -205,8 +204,21 @@ impl Control {
             stop: self.stop,
             cluster_tasks,
             reload_socket,
+            record_thread,
             _closer_thread: closer_thread,
         })
+    }
+
+    /// With the receivers of the requests to reload the configuration and the watched files.
+    fn open_channels(
+        &self,
+        active: watch::Sender<Arc<ActiveConfig>>,
+    ) -> (ConfigChannels, mpsc::Receiver<ReloadRequest>, FileWatchLink) {
+        let (reloads, requests) = mpsc::channel(RELOADS_MAX);
+        let (files, loads) = FileWatchHandle::new();
+        let drift = ConfigDrift::register(&self.metrics);
+        files.register(&self.metrics, &self.listeners.active, active.subscribe());
+        (ConfigChannels { active, drift, reloads, files }, requests, loads)
     }
 
     /// Starts the pools, restores operators' orders and joins the cluster. When this returns, the
@@ -229,10 +241,15 @@ impl Control {
             &goodbyes.returns,
             &self.metrics,
             &self.history,
+            self.listeners.workers.slots.len(),
         );
         let (old_process, inherited) = taking.await?;
         self.old_process = old_process;
-        assembly.predecessors.inherit(inherited.predecessors);
+        let (OldProcesses { keepers, members }, kept) = (&assembly.old_processes, inherited.kept);
+        members.inherit(inherited.predecessors, kept.is_none());
+        if let Some(kept) = &kept {
+            kept.reserve(keepers, pools, pool_deps);
+        }
         let file = OrderFile::of(config, path);
         let read = file.as_ref().map(|file| file.read(is_upgrade));
         let (mut stored, unreadable) = read.unwrap_or_default();
@@ -243,8 +260,7 @@ impl Control {
         let names = side.start_names(&self.limits.connection_limit, &self.side_sockets);
         let names = names.map_err(StartError::Thread)?;
         let link = assembly.cluster_link(orders);
-        let members = self.old_process.is_some().then_some(inherited.members);
-        let tier = assembly.join_tier(&link, self.gossip.take(), members, tasks).await?;
+        let tier = assembly.join_tier(&link, self.gossip.take(), inherited.members, tasks).await?;
         let store_state = file.map(|file| {
             let (store_state, failures) = watch::channel(StoreState { error: None, unreadable });
             tasks.spawn(file.store_changes(tier.orders.view(), store_state));
@@ -253,39 +269,40 @@ impl Control {
         });
         let mut side = SideServers { names, acme: side.start_acme(&tier, path) };
         side.serve(std::mem::take(&mut self.side_sockets)).map_err(StartError::Thread)?;
-        Ok((Joined { link, tier, store_state }, side))
+        Ok((Joined { link, tier, store_state, kept }, side))
     }
 
     /// Starts the tasks that watch the memory, the old processes, the metrics and the configuration
     /// file.
-    fn start_watches(&self, assembly: &Assembly, channels: &ConfigChannels, tasks: &Tasks) {
-        let Assembly { pools, predecessors, goodbyes, .. } = assembly;
+    fn start_watches(
+        &self,
+        assembly: &Assembly,
+        channels: &ConfigChannels,
+        kept: Option<&KeptState>,
+    ) {
+        let Assembly { pools, old_processes, goodbyes, duties, pool_deps, .. } = assembly;
         let ConfigChannels { active, drift, reloads, .. } = channels;
         let ResourceLimits { memory, connection_limit, buffers } = self.limits.clone();
         let buffers = BufferWatch::new(buffers, self.listeners.workers.clone());
-        tasks.spawn(memory.watch(active.subscribe(), connection_limit, buffers));
+        pool_deps.tasks.spawn(memory.watch(active.subscribe(), connection_limit, buffers));
+        old_processes.register(&self.metrics, pools.clone());
         let listeners = Arc::clone(&self.listeners.active);
-        let old = OldProcesses::register(&self.metrics, pools.clone(), listeners);
-        if service::handover_path(&self.config.instance).is_some() {
-            let phase = self.phase.subscribe();
-            tasks.spawn(old.clone().watch(
-                predecessors.clone(),
-                Arc::clone(&goodbyes.returns),
-                phase,
-            ));
+        let old = OldMemberClients::register(&self.metrics, pools.clone(), listeners);
+        if service::handover_path(&self.config.instance).is_some()
+            && kept.is_none_or(|kept| kept.has_old_members)
+        {
+            let (OldProcesses { keepers, members }, returns) =
+                (old_processes.clone(), Arc::clone(&goodbyes.returns));
+            duties.spawn(old.clone().watch(members, keepers, returns, self.phase.subscribe()));
         }
-        tasks.spawn(Arc::clone(&self.history).record(self.metrics.clone(), pools.clone(), old));
+        duties.spawn(Arc::clone(&self.history).record(self.metrics.clone(), pools.clone(), old));
         if let Some((path, _)) = self.file.clone() {
-            let watch =
-                config_file::watch(path, active.subscribe(), drift.clone(), reloads.clone());
-            let mut phase = self.phase.subscribe();
-            // An old process would warn of each change that its instance has applied.
-            tasks.spawn(async move {
-                tokio::select! {
-                    () = watch => {}
-                    _ends = phase.wait_for(|phase| !phase.is_ready()) => {}
-                }
-            });
+            duties.spawn(config_file::watch(
+                path,
+                active.subscribe(),
+                drift.clone(),
+                reloads.clone(),
+            ));
         }
     }
 
@@ -315,7 +332,11 @@ impl Control {
             metrics: self.metrics.clone(),
             history: Arc::clone(&self.history),
             phase: self.phase.clone(),
-            predecessors: Predecessors::default(),
+            old_processes: OldProcesses {
+                keepers: self.limits.memory.keepers.clone(),
+                ..OldProcesses::default()
+            },
+            duties: Tasks::until(self.stop.child_token()),
             pools: PoolSet::default(),
             pool_deps: PoolDependencies {
                 resolver: Arc::new(ArcSwap::from_pointee(Resolver::new(&self.config.dns))),

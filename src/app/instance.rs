@@ -1,6 +1,5 @@
 //! One instance: its threads (ARCHITECTURE.md, "Threads"), and what connects them.
 
-use super::assembly::goodbye_host;
 use super::control::Control;
 use super::start::{Signals, StartError};
 use crate::admin;
@@ -13,7 +12,7 @@ use crate::process::side_servers::SideSockets;
 use crate::process::systemd::fd_store::FdStore;
 use crate::process::systemd::service;
 use crate::release::{self, VERSION};
-use crate::running::limits::{ResourceLimits, worker_count};
+use crate::running::limits::{ResourceLimits, goodbye_host, worker_count};
 use crate::running::listeners::ActiveListener;
 use crate::running::phase::{InstancePhase, PhaseReceiver};
 use crate::running::pool_set::PoolSet;
@@ -24,8 +23,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use tidegate_brokers::pool::Pool;
 use tidegate_relay::goodbye::Goodbyes;
-use tidegate_relay::listener::{WorkerSlot, Workers};
-use tidegate_relay::relay::{ConnectionRegistry, WorkerClock};
+use tidegate_relay::listener::Workers;
+use tidegate_relay::relay::WorkerSlot;
 use tidegate_runtime::metrics::{LiveCollector, LostLogLines, Metrics};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -49,9 +48,8 @@ impl Instance {
     pub fn start(config: &Config, signals: Signals) -> Result<Self, StartError> {
         host::prepare(config);
         let metrics = Metrics::new(VERSION, release::commit(), &config.instance.name);
-        metrics.collector(Box::new(LiveCollector(|| {
-            LostLogLines(tidegate_runtime::log::lost_lines())
-        })));
+        let lost_lines = || LostLogLines(tidegate_runtime::log::lost_lines());
+        metrics.collector(Box::new(LiveCollector(lost_lines)));
         let worker_count = worker_count(config);
         let (file, handlers) = signals.into_parts();
         let handles_signals = handlers.is_some();
@@ -74,11 +72,12 @@ impl Instance {
         let stop = CancellationToken::new();
         let limits = ResourceLimits::of(config, worker_count);
         metrics.collector(Box::new(limits.clone()));
-        let worker_slots = worker_slots(worker_count, &limits).map_err(StartError::Thread)?;
+        let (mut slots, records) = limits.slots(worker_count).map_err(StartError::Thread)?;
         let stop_accepting = stop.child_token();
         let (workers, threads) =
-            Workers::start(&worker_slots, &stop).map_err(|error| stopped(&stop, error))?;
-        let goodbyes = start_goodbyes(config, worker_slots, &limits, &stop)?;
+            Workers::start(&slots, &stop).map_err(|error| stopped(&stop, error))?;
+        slots.push(records.clone());
+        let goodbyes = start_goodbyes(config, slots, &limits, &stop)?;
         let control = Control {
             config: config.clone(),
             metrics: metrics.clone(),
@@ -93,7 +92,7 @@ impl Instance {
             side_sockets,
             prepared,
             listeners: ListenerSet::new(
-                workers,
+                (workers, records),
                 goodbyes,
                 metrics,
                 Arc::clone(&limits.connection_limit),
@@ -164,14 +163,6 @@ impl Instance {
         }
         clean
     }
-}
-
-fn worker_slots(count: usize, limits: &ResourceLimits) -> io::Result<Vec<WorkerSlot>> {
-    let slot = |_| {
-        let registry = ConnectionRegistry::new(Arc::clone(&limits.buffers))?;
-        Ok(WorkerSlot { registry: Arc::new(registry), clock: WorkerClock::default() })
-    };
-    (0..count).map(slot).collect()
 }
 
 /// The first error; `tidegate check` prints all of them.

@@ -15,9 +15,8 @@ pub use instance::Instance;
 pub use start::{Signals, StartError};
 
 use crate::config::LoadedConfig;
+use crate::process::start_failure::start_failure;
 use crate::process::{SignalHandlers, reload, sandbox, systemd};
-use crate::running::limits;
-use std::io;
 use std::path::PathBuf;
 use tidegate_runtime::log;
 
@@ -45,26 +44,4 @@ pub fn run(loaded: &LoadedConfig, path: PathBuf, handlers: SignalHandlers) -> an
     systemd::notify::ready();
     anyhow::ensure!(instance.wait(), "a worker thread panicked");
     Ok(())
-}
-
-/// Adds hints. The kernel reports "too many open files" for the last file, but the sum is the
-/// problem. And an address in use is often an upgrade in place with a file that lacks the key for
-/// it.
-fn start_failure(error: StartError) -> anyhow::Error {
-    let hint = limits::is_out_of_descriptors(&error).then(|| {
-        format!(
-            "cannot start with {} open files (ulimit -Hn, LimitNOFILE): each worker takes two and one per listener; \
-             raise the limit or lower instance.workers",
-            limits::descriptors_max()
-        )
-    });
-    let hint = hint.unwrap_or_else(|| "cannot start".to_owned());
-    let error = anyhow::Error::new(error).context(hint);
-    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
-    if causes.any(|cause| cause.kind() == io::ErrorKind::AddrInUse) {
-        return anyhow::anyhow!(
-            "{error:#}; to take over from a running tidegate, both need the same instance.handover from their start"
-        );
-    }
-    error
 }

@@ -261,6 +261,12 @@ impl Client {
         self.request(Method::GET, "/api/v1/acme")
     }
 
+    /// `POST /api/v1/old-processes/retire`
+    pub fn retire(&self, rate: Option<u32>) -> Requested<KickView> {
+        let query = [("rate", rate.map(|rate| rate.to_string()))];
+        self.request(Method::POST, &target("/api/v1/old-processes/retire", query))
+    }
+
     /// `POST /api/v1/acme/renew`
     pub fn renew(&self, is_leaked: bool) -> Requested<AcmeView> {
         let query = if is_leaked { "?leaked" } else { "" };

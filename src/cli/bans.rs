@@ -108,7 +108,7 @@ fn require_enforced(too_old: &[String]) -> anyhow::Result<()> {
     ensure!(
         too_old.is_empty(),
         "the release of {} is too old for bans by name, and still serves that client; the ban is stored, and in force on the others; \
-         upgrade each such instance, and end each such old process with SIGTERM (docs/operations.md#old-processes)",
+         upgrade each such instance, and end such old processes with `tidegate retire` (docs/operations.md#old-processes)",
         listed(too_old)
     );
     Ok(())

@@ -4,7 +4,7 @@ use clap::Command;
 use std::fmt::Write as _;
 
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Set up", &["init", "import", "check", "run", "reload", "renew", "keygen"]),
+    ("Set up", &["init", "import", "check", "run", "reload", "renew", "retire", "keygen"]),
     ("Watch the tier", &["top", "status", "pools", "members", "name", "events"]),
     ("Clients, on the whole tier", &["clients", "why", "kick", "ban", "unban", "bans"]),
     (

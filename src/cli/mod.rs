@@ -26,6 +26,7 @@ mod reload;
 mod remote;
 mod renew;
 mod report;
+mod retire;
 mod service;
 mod top;
 mod wait;
@@ -120,6 +121,8 @@ enum RemoteCommand {
     Reload(reload::ReloadArgs),
     /// Order a new automatic certificate for the tier now
     Renew(renew::RenewArgs),
+    /// End the old processes that upgrades have left, on the whole tier
+    Retire(retire::RetireArgs),
     /// List client connections
     Clients(clients::ClientsArgs),
     /// Show which broker a client is on and why, or how its last connection ended
@@ -320,6 +323,7 @@ impl RemoteCommand {
             Self::Members(args) => remote::members(&args, admin),
             Self::Name(args) => name::name(&args, admin),
             Self::Reload(args) => return reload::reload(&args, admin),
+            Self::Retire(args) => retire::retire(&args, admin),
             Self::Renew(args) => renew::renew(&args, admin),
             Self::Clients(args) => clients::clients(&args, admin),
             Self::Why(args) => clients::why(&args, admin),

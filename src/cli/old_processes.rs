@@ -22,9 +22,14 @@ pub(super) fn require_reached_in(
     let missed = missed(tier, counts);
     ensure!(
         missed.is_empty(),
-        "no answer from {}: the command has not reached the clients there; an old process needs [cluster] and the current gossip key, and must not be suspended; \
-         to close all its clients, end it with SIGTERM on its host (docs/operations.md#old-processes)",
-        missed.join(", ")
+        "no answer from {}: the command has not reached the clients there; check that the process is not suspended{}; \
+         to close all its clients at once, end it with SIGKILL on its host (docs/operations.md#old-processes)",
+        missed.join(", "),
+        if tier.old_processes.iter().all(|old| !old.apart) {
+            ""
+        } else {
+            "; one of 0.9.0 also needs [cluster] and the current gossip key"
+        }
     );
     Ok(())
 }
@@ -55,14 +60,19 @@ fn missed(tier: &ClosingView, counts: &[MemberCountView]) -> Vec<String> {
     names
 }
 
-fn name_of(OldProcessView { instance, pid, member }: &OldProcessView) -> String {
-    match (pid, member) {
-        (Some(pid), _) => format!("the old process {pid} of {}", plain(instance)),
-        (None, Some(member)) => format!("the old process {}", plain(member)),
-        (None, None) => format!(
-            "an old process of {}, or another program with clients on its ports",
-            plain(instance)
-        ),
+pub(super) fn name_of(
+    OldProcessView { instance, pid, member, version, .. }: &OldProcessView,
+) -> String {
+    let instance = plain(instance);
+    match (pid, member, version) {
+        (Some(pid), ..) => format!("the old process {pid} of {instance}"),
+        (None, Some(member), _) => format!("the old process {}", plain(member)),
+        (None, None, Some(version)) => {
+            format!("an old process of {instance} with release {}", plain(version))
+        }
+        (None, None, None) => {
+            format!("an old process of {instance}, or another program with clients on its ports")
+        }
     }
 }
 

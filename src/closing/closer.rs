@@ -12,10 +12,12 @@ use crate::running::pool_set::PoolSet;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tidegate_api::member_request::MemberRequest;
 use tidegate_brokers::pool::Pool;
 use tidegate_relay::goodbye::Goodbyes;
-use tidegate_relay::listener::WorkerSlot;
+use tidegate_relay::relay::WorkerSlot;
+use tidegate_relay::relay::records::Keepers;
 use tidegate_runtime::clock::now;
 use tidegate_runtime::tasks::Tasks;
 use tidegate_tier::closing::admission::AdmissionRule;
@@ -58,6 +60,7 @@ pub(crate) struct Closer {
     pub(super) listeners: ActiveListeners,
     pub(super) active_config: ConfigReceiver,
     pub(crate) goodbyes: Arc<Goodbyes>,
+    pub(crate) keepers: Keepers,
     /// The tasks of the closer's own thread. On the control thread, a visit of a million
     /// connections would take longer than the pause between two heartbeats.
     pub(crate) tasks: Tasks,
@@ -66,6 +69,8 @@ pub(crate) struct Closer {
     pub(super) table: Mutex<JobTable<SelectedConnection, JobRule>>,
     /// No other lock is taken under it.
     pub(super) unread: Mutex<UnreadCloses>,
+    /// The requests behind the operators' jobs. No other lock is taken under it.
+    pub(super) orders: Mutex<BTreeMap<JobKey, (MemberRequest, Instant)>>,
     submitted: Notify,
 }
 
@@ -81,7 +86,7 @@ pub(super) fn until_cancelled() -> Until {
 
 impl Closer {
     pub(crate) fn new(
-        worker_slots: Arc<[WorkerSlot]>,
+        (worker_slots, keepers): (Arc<[WorkerSlot]>, Keepers),
         pools: PoolSet,
         listeners: ActiveListeners,
         active_config: ConfigReceiver,
@@ -95,6 +100,8 @@ impl Closer {
             listeners,
             active_config,
             goodbyes,
+            keepers,
+            orders: Mutex::default(),
             tasks,
             table,
             unread: Mutex::default(),
@@ -108,13 +115,15 @@ impl Closer {
         let mut logged_obstacles = BTreeMap::new();
         let mut asked_hosts = AskedHosts::default();
         let mut announced = AnnouncedCloses::default();
-        let mut select_at = now();
+        let (mut select_at, mut selected_for) = (now(), None);
+        let mut retirements = BTreeMap::new();
         loop {
             let wakeup = self.wakeup_if_calm();
             self.record_returns();
             // Close the announced connections before selecting, so that no job selects them again.
             self.close_announced(&mut announced);
             if now() >= select_at {
+                selected_for = self.keepers.arrivals();
                 self.select_again();
                 select_at = now() + self.selection_interval();
             }
@@ -123,8 +132,10 @@ impl Closer {
             self.watch_unfit();
             self.watch_fallbacks();
             self.watch_removed_pools(&mut removed_pools);
-            self.watch_levels(&mut level_timer);
-            let has_jobs = self.step(&mut announced);
+            self.watch_levels(&mut level_timer).await;
+            self.watch_keepers(&mut retirements);
+            let has_unseen = selected_for.is_none() || selected_for != self.keepers.arrivals();
+            let has_jobs = self.step(&mut announced, has_unseen);
             let is_idle = !has_jobs && announced.is_empty() && asked_hosts.is_empty();
             let wakeup = wakeup.filter(|_| is_idle);
             let pause = async {
@@ -149,15 +160,19 @@ impl Closer {
         }
     }
 
-    /// Closes what is due. Returns whether there are jobs.
-    fn step(&self, announced: &mut AnnouncedCloses) -> bool {
+    /// Closes what is due. Returns whether there are jobs. `has_unseen`: connections of an old
+    /// process may arrive after the last selection, so no job that repeats it is finished.
+    fn step(&self, announced: &mut AnnouncedCloses, has_unseen: bool) -> bool {
         self.select_batches();
         let hold_share = self.goodbyes.holds.share();
         let mut table = self.table.lock();
         let has_jobs = table.iter().next().is_some();
         if has_jobs {
             let (peers, now) = (self.peers(), now());
-            table.review(&peers, now, |rule, progress| (rule.until)(progress));
+            table.review(&peers, now, |rule, progress| {
+                let is_finished = progress.is_finished && !(has_unseen && rule.selector.is_some());
+                (rule.until)(&JobProgress { is_finished, ..*progress })
+            });
             let limits = AdmissionLimits::new(self.pools.now(), &self.listeners, Pool::close_rates);
             table.close_due(
                 &peers,
@@ -186,7 +201,7 @@ impl Closer {
             table.iter().filter_map(|(key, job)| Some((key.clone(), job.rule.selector.clone()?)));
         let selectors: BTreeMap<_, _> = selectors.collect();
         drop(table);
-        let jobs: Vec<_> = selectors.iter().map(|(key, own)| (key.cause, &**own)).collect();
+        let jobs: Vec<_> = selectors.values().map(|own| &**own).collect();
         let mut selected: BTreeMap<_, _> = selectors.keys().zip(self.select_each(&jobs)).collect();
         for (key, job) in self.table.lock().iter_mut() {
             // The job may have been replaced since.
@@ -226,7 +241,7 @@ impl Closer {
     /// Submits several jobs with one visit of the connections.
     pub(super) fn submit_all(&self, jobs: Vec<CloseJob>) -> usize {
         let repeated = jobs.iter().filter_map(|job| match &job.selection {
-            Selection::Repeated(selector) => Some((job.key.cause, selector)),
+            Selection::Repeated(selector) => Some(selector),
             Selection::Once(_) | Selection::Batches(_) | Selection::Watched(..) => None,
         });
         let mut selected = self.select_each(&repeated.collect::<Vec<_>>()).into_iter();

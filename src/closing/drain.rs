@@ -1,6 +1,5 @@
-//! Closes all connections of a process that ends: after a signal, or after a new process has taken
-//! over. This includes connections without a broker. The phases of the process are in
-//! `process::lifecycle`.
+//! Closes all connections of an instance that stops, also those without a broker and those of its
+//! old processes. The phases of the stop are in `process::lifecycle`.
 
 use super::admission::{AdmissionLimits, close_rates_max};
 use super::closer::{CloseJob, Closer};
@@ -26,32 +25,22 @@ impl Closer {
         self.close_all(JobCause::Drain, stop.pace(now()), AdmissionRule::FinishBy(now() + time))
     }
 
-    /// Closes evenly over this time. No slower pace would meet that deadline, so `admission`
-    /// changes nothing.
-    pub(crate) fn drain_after_upgrade(self: &Arc<Self>, over: Duration) -> DropGuard {
-        self.check_time(JobCause::Upgrade, over);
-        self.close_all(JobCause::Upgrade, JobPace::Spread(over), AdmissionRule::Ignore)
-    }
-
     /// The check visits all connections, so it runs on the closer's thread.
     fn check_time(self: &Arc<Self>, cause: JobCause, time: Duration) {
-        if !self.goodbyes.holds_wills() {
-            return;
-        }
         let closer = Arc::clone(self);
         self.tasks.spawn(async move { closer.warn_of_wills(cause, time) });
     }
 
     /// Warns if a stop or an upgrade has too little `time` to close all connections within
     /// `admission`.
-    fn warn_of_wills(&self, cause: JobCause, time: Duration) {
+    pub(super) fn warn_of_wills(&self, cause: JobCause, time: Duration) {
         let limits = AdmissionLimits::new(self.pools.now(), &self.listeners, |pool, _| {
             close_rates_max(pool)
         });
-        if limits.is_empty() {
+        if limits.is_empty() || !self.goodbyes.holds_wills() {
             return;
         }
-        let all = self.select(cause, |_| true);
+        let all = self.select(|one| cause != JobCause::Upgrade || one.origin().keeper.is_some());
         let rates = all.iter().filter_map(|one| limits.close_rate(cause, &one.chosen));
         // The deadline sets one pace for all connections, also those of pools without a limit.
         let needed =

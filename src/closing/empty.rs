@@ -4,6 +4,7 @@ use super::closer::{CloseJob, Closer};
 use super::selection::{Selection, Selector};
 use crate::running::pool_set::Pools;
 use std::sync::Arc;
+use tidegate_api::member_request::MemberRequest;
 use tidegate_brokers::pool::Pool;
 use tidegate_runtime::clock::now;
 use tidegate_tier::closing::admission::AdmissionRule;
@@ -50,8 +51,11 @@ impl Closer {
                 && !emptied.used_endpoints().contains(&endpoint);
             if is_empty { JobPhase::Ended } else { phase }.into()
         };
+        let key = JobKey::of_pool(JobCause::Empty, pool.name()).with_target(&endpoint);
+        let request = MemberRequest::Empty { endpoint, pool: Some(pool.name().to_owned()), rate };
+        self.note_order(&key, request, now());
         CloseJob {
-            key: JobKey::of_pool(JobCause::Empty, pool.name()).with_target(&endpoint),
+            key,
             selection: Selection::Repeated(Selector::on_endpoint(pool, endpoint)),
             pace: JobPace::Rate(self.rate(rate)),
             admission: AdmissionRule::of_command(rate),

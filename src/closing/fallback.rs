@@ -59,7 +59,7 @@ impl Closer {
 
     /// Stops if the pool fails again, or `fallback_rate` becomes 0.
     fn bring_back(&self, pools: &Pools, pool: &Arc<Pool>, settings: &FallbackSettings) {
-        let connections = self.select(JobCause::Fallback, has_passed(pools, pool.name()));
+        let connections = self.select(has_passed(pools, pool.name()));
         if connections.is_empty() {
             return;
         }

@@ -6,7 +6,7 @@ use super::selection::{Selection, Selector};
 use crate::running::pools::RunningPool;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tidegate_relay::listener::WorkerSlot;
+use tidegate_relay::relay::WorkerSlot;
 use tidegate_runtime::clock::now;
 use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
@@ -73,5 +73,6 @@ impl Closer {
             }
             pools
         });
+        self.pools.jobs().announce();
     }
 }

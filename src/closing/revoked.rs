@@ -42,7 +42,12 @@ impl Closer {
                 self.close_revoked();
             }
             if asked.is_empty() {
-                changes.changed().await.expect("the closer keeps the sender");
+                tokio::select! {
+                    biased;
+                    result = changes.changed() => result.expect("the closer keeps the sender"),
+                    // A record is checked when it arrives.
+                    () = self.keepers.found_revoked() => self.close_revoked(),
+                }
             } else {
                 sleep(self.selection_interval()).await;
             }
@@ -50,8 +55,7 @@ impl Closer {
     }
 
     async fn ask_tls_connections(&self) -> Vec<SelectedConnection> {
-        let all =
-            Vec::from(self.select(JobCause::Revoked, |connection| connection.tls().is_some()));
+        let all = Vec::from(self.select(|connection| connection.tls().is_some()));
         for batch in all.chunks(BATCH) {
             for connection in batch {
                 connection.chosen.ask_revocation();

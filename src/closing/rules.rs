@@ -8,8 +8,11 @@ use crate::running::pool_set::Pools;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tidegate_api::level_query::LevelQuery;
+use tidegate_api::member_request::MemberRequest;
 use tidegate_relay::listener::Settings;
 use tidegate_relay::relay::{ConnectionView, LEGACY_RULE};
+use tidegate_runtime::clock::now;
 use tidegate_tier::closing::admission::AdmissionRule;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::rules::Rule;
@@ -57,14 +60,15 @@ impl Closer {
     pub(crate) fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize {
         let pools = self.pools.now();
         let routing = Routing::new(self.listeners.load_full());
-        let connections = self
-            .select(JobCause::Rules, |connection| routing.is_misplaced(connection, pool, &pools));
+        let connections = self.select(|connection| routing.is_misplaced(connection, pool, &pools));
         if is_dry_run {
             return connections.len();
         }
         let key = JobKey::of_pool(JobCause::Rules, pool);
         // The operator may have corrected what has paused the last run.
         self.table.lock().forget(&key);
+        let query = LevelQuery { rate, by_rules: true, is_dry_run };
+        self.note_order(&key, MemberRequest::Level { pool: pool.to_owned(), query }, now());
         let is_called_off = Arc::new(AtomicBool::new(false));
         let watch = watch_for_rollback(routing, pool.to_owned(), Arc::clone(&is_called_off));
         let until = move |progress: &JobProgress| {

@@ -4,7 +4,7 @@ use super::Closer;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tidegate_brokers::pool::Pool;
-use tidegate_relay::listener::WorkerSlot;
+use tidegate_relay::relay::WorkerSlot;
 use tidegate_relay::relay::{ChosenConnection, ConnectionView};
 use tidegate_runtime::clock::now;
 use tidegate_runtime::close_reason::CloseReason;
@@ -67,31 +67,6 @@ pub(super) fn is_being_emptied(announced: &AnnouncedCloses, chosen: &SelectedCon
     matches!(announced.get(&(chosen.worker, chosen.chosen.key())), Some((JobCause::Empty, _)))
 }
 
-/// What a visit has found for one job.
-#[derive(Default)]
-struct Found {
-    staying: VecDeque<SelectedConnection>,
-    moving: Vec<SelectedConnection>,
-}
-
-impl Found {
-    fn add(&mut self, cause: JobCause, worker: usize, connection: &ConnectionView<'_>) {
-        let chosen = if pins(cause) { connection.pin() } else { connection.choose() };
-        if connection.is_moving() {
-            self.moving.push(SelectedConnection { worker, chosen });
-        } else {
-            self.staying.push_back(SelectedConnection { worker, chosen });
-        }
-    }
-
-    /// The connections in the order of closing. Those that are about to move to another process
-    /// come last.
-    fn in_order(mut self) -> VecDeque<SelectedConnection> {
-        self.staying.extend(self.moving);
-        self.staying
-    }
-}
-
 pub(super) const fn close_reason(cause: JobCause) -> CloseReason {
     match cause {
         JobCause::Drain | JobCause::Upgrade | JobCause::RemovedPool => CloseReason::Drained,
@@ -110,13 +85,6 @@ pub(super) const fn close_reason(cause: JobCause) -> CloseReason {
     }
 }
 
-/// A new process does not know the jobs of this one. So a connection that an operator wants closed
-/// stays here while its job lasts. The others may move: it can take hours until they are closed,
-/// and an upgrade need not close them.
-const fn pins(cause: JobCause) -> bool {
-    matches!(cause, JobCause::Empty | JobCause::Kick | JobCause::Ban)
-}
-
 impl Closer {
     /// Visits the connections that have no order to close yet, with the index of their worker.
     pub(super) fn visit(&self, mut visitor: impl FnMut(usize, &ConnectionView<'_>)) {
@@ -130,32 +98,28 @@ impl Closer {
         }
     }
 
-    /// The matching connections, in the order of closing.
+    /// The matching connections.
     pub(super) fn select(
         &self,
-        cause: JobCause,
         is_selected: impl Fn(&ConnectionView<'_>) -> bool,
     ) -> VecDeque<SelectedConnection> {
-        let mut found = Found::default();
+        let mut found = VecDeque::new();
         self.visit(|worker, connection| {
             if is_selected(connection) {
-                found.add(cause, worker, connection);
+                found.push_back(SelectedConnection { worker, chosen: connection.choose() });
             }
         });
-        found.in_order()
+        found
     }
 
     /// The connections of each of these jobs. One visit serves all of them.
-    pub(super) fn select_each(
-        &self,
-        jobs: &[(JobCause, &Selector)],
-    ) -> Vec<VecDeque<SelectedConnection>> {
+    pub(super) fn select_each(&self, jobs: &[&Selector]) -> Vec<VecDeque<SelectedConnection>> {
         if jobs.is_empty() {
             return Vec::new();
         }
         let mut by_endpoint = BTreeMap::<_, Vec<_>>::new();
         let mut others = Vec::new();
-        for (index, (_, selector)) in jobs.iter().enumerate() {
+        for (index, selector) in jobs.iter().enumerate() {
             match selector {
                 Selector::Endpoint { pool, endpoint, needs_silent_host } => {
                     by_endpoint.entry(*endpoint).or_default().push((
@@ -167,9 +131,11 @@ impl Closer {
                 Selector::Matching(is_selected) => others.push((index, is_selected)),
             }
         }
-        let mut found: Vec<_> = jobs.iter().map(|_| Found::default()).collect();
+        let mut found: Vec<_> = jobs.iter().map(|_| VecDeque::new()).collect();
         self.visit(|worker, connection| {
-            let mut add = |index: usize| found[index].add(jobs[index].0, worker, connection);
+            let mut add = |index: usize| {
+                found[index].push_back(SelectedConnection { worker, chosen: connection.choose() });
+            };
             if let Some((own_pool, endpoint)) = connection.place() {
                 for (index, pool, needs_silent_host) in
                     by_endpoint.get(&endpoint).into_iter().flatten()
@@ -185,7 +151,7 @@ impl Closer {
                 }
             }
         });
-        found.into_iter().map(Found::in_order).collect()
+        found
     }
 
     /// Keeps the cost of repeated selections near a hundredth of a core.
@@ -230,6 +196,5 @@ mod tests {
         ] {
             assert_eq!(causes(&|cause| close_reason(cause) == reason), expected);
         }
-        assert_eq!(causes(&pins), "empty kick ban");
     }
 }

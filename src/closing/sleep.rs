@@ -15,6 +15,7 @@ impl Closer {
         // Each is subscribed before it is read, so that no change is missed.
         let mut changes = vec![next_change(self.pools.changes())];
         changes.push(next_change(self.active_config.clone()));
+        changes.push(next_change(self.keepers.changes()));
         changes.extend(self.pools.jobs().views().map(next_change));
         let pools = self.pools.now();
         if !pools.leaving.is_empty() {

@@ -120,7 +120,7 @@ pub struct InstanceSettings {
     /// `handover`: a Unix socket by which a new process takes over from the one that runs; default
     /// none, or in systemd's `RUNTIME_DIRECTORY`.
     pub handover: Option<PathBuf>,
-    /// `handover_drain`: time over which the old process closes its remaining connections, 0s to
+    /// `handover_drain`: time over which the instance closes the clients of an old process, 0s to
     /// 7d, default 0s = they end by themselves.
     pub handover_drain: Duration,
 }

@@ -8,9 +8,11 @@ use super::reload::Reloader;
 use super::signals::ReceivedSignals;
 use super::systemd::notify;
 use super::systemd::service::ReloadSocket;
-use super::upgrade::upgrader::{Replaced, Upgrader};
+use super::upgrade::replaced::Replaced;
+use super::upgrade::upgrader::Upgrader;
 use crate::running::active_config::ReloadRequest;
 use tidegate_api::orders::ReloadOrder;
+use tidegate_relay::relay::records::RecordThread;
 use tidegate_runtime::tasks::{TaskThread, Tasks};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -23,6 +25,8 @@ pub(crate) struct ControlLoop {
     /// Ends after the cluster has announced that this instance leaves.
     pub(crate) cluster_tasks: Tasks,
     pub(crate) reload_socket: Option<ReloadSocket>,
+    /// `None`: no old process has worked for this one.
+    pub(crate) record_thread: Option<RecordThread>,
     pub(crate) _closer_thread: TaskThread,
 }
 
@@ -62,6 +66,7 @@ impl ControlLoop {
         }
         // Connections are closed first, because the final message to the cluster reports none.
         self.stop.cancel();
+        drop(self.record_thread.take());
         if let Some(cluster) = self.shutdown.lifecycle.tier.cluster() {
             cluster.leave().await;
         }
@@ -69,8 +74,8 @@ impl ControlLoop {
         self.changes.admin.handle.stop();
     }
 
-    /// Serves the remaining connections. One signal, even before the takeover, closes them as in a
-    /// drain, a second one at once.
+    /// Serves the remaining connections. One signal, even before the takeover, has the instance
+    /// close them at its rate. A second one closes them at once.
     async fn serve_remaining(&mut self, replaced: Replaced) {
         let Self { changes, shutdown, stop, reload_socket, .. } = self;
         let was_signalled = !shutdown.lifecycle.phase.borrow().is_ready();
@@ -90,13 +95,14 @@ impl ControlLoop {
             shutdown.signals.stops(2).await;
         };
         let is_watched = || !reload_socket.as_ref().is_some_and(ReloadSocket::is_replaced);
-        let cluster = replaced.cluster();
-        let (api, lifecycle) = (&changes.admin.backend, &shutdown.lifecycle);
+        shutdown.lifecycle.mark_replaced();
+        // Whoever still asks for a reload is told that nobody reads.
+        changes.requests.close();
+        while changes.requests.try_recv().is_ok() {}
         tokio::select! {
             () = stop.cancelled() => {}
-            () = changes.upgrader.serve_remaining(replaced, api, lifecycle, first_signal()) => {}
+            () = replaced.serve(&changes.listeners, &changes.reloader, first_signal()) => {}
             () = at_once => {}
-            never = changes.reloader.follow_instance(cluster, &lifecycle.goodbyes, &mut changes.requests) => match never {},
             () = shutdown.feed_watchdog(is_watched) => {}
         }
     }

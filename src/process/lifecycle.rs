@@ -1,4 +1,4 @@
-//! Ends an instance: the drain after a signal, and the remaining connections after a takeover.
+//! Ends an instance: the drain after a signal.
 //!
 //! After SIGTERM, `control_loop` publishes to the members that this instance is leaving. Then
 //! `/readyz` fails, and after a wait the accept loops stop. `closing::drain` closes the
@@ -31,11 +31,6 @@ pub(crate) struct Lifecycle {
 
 /// How often a process that ends checks for connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How long an old process stays after it has stopped waiting for the clients of kept sessions.
-/// `tidegate empty` queries twice a second, and only this process can report whether those clients
-/// are back.
-const LAST_REPORT_TIME: Duration = Duration::from_secs(3);
 
 impl Lifecycle {
     /// Runs the drain to its end. Readiness changes first, so that load balancers and DNS notice
@@ -71,35 +66,8 @@ impl Lifecycle {
     /// A new process has taken over. This one's view of the tier is no longer updated, so it must
     /// not report problems from that view while its connections move, which can take a minute.
     pub(crate) fn mark_replaced(&self) {
-        self.phase.send_replace(InstancePhase::Draining);
-    }
-
-    /// After a takeover and a signal: closes the remaining connections as in a drain.
-    /// `others_serve`: whether clients can come back somewhere.
-    pub(crate) async fn finish(&self, others_serve: impl Fn() -> bool) {
-        let settings = self.active_config.borrow().config.drain.clone();
-        let deadline = Instant::now() + settings.timeout;
-        warn_of_haste(&self.stop(Instant::now() + settings.grace, deadline, others_serve()));
-        let _elapsed = timeout_at(deadline, self.empty(&settings, deadline, others_serve)).await;
-    }
-
-    /// After a takeover: closes the remaining connections evenly over this time. Zero: waits until
-    /// they end by themselves.
-    pub(crate) async fn close_remaining(&self, over: Duration) {
         self.enter(InstancePhase::Draining);
         self.stop_accepting.cancel();
-        // Connections that the kernel has just accepted are not counted yet.
-        sleep(POLL_INTERVAL * 2).await;
-        let _job = (!over.is_zero()).then(|| self.closer.drain_after_upgrade(over));
-        let mut stays_until = Instant::now();
-        loop {
-            if self.goodbyes.returns.awaits_sessions() {
-                stays_until = Instant::now() + LAST_REPORT_TIME;
-            } else if !self.is_needed(true) && Instant::now() >= stays_until {
-                return;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
     }
 
     pub(crate) fn stopping(&self) {
@@ -126,6 +94,7 @@ impl Lifecycle {
                 warn_of_haste(&stop);
                 job = Some(self.closer.drain(stop, others_serve()));
             }
+            self.closer.keepers.ask(false).await;
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -143,8 +112,11 @@ impl Lifecycle {
         }
     }
 
+    /// Leaves out the connections of an old process that does not answer, which no order closes.
     pub(crate) fn open(&self) -> usize {
-        self.registries.iter().map(|registry| registry.open()).sum()
+        let silent = self.closer.keepers.all().into_iter().filter(|keeper| keeper.is_silent);
+        let all: usize = self.registries.iter().map(|registry| registry.open()).sum();
+        all.saturating_sub(silent.map(|keeper| keeper.records).sum())
     }
 
     /// Whether there are connections, or brokers' connections that are held for wills or that their

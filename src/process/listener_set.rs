@@ -23,8 +23,9 @@ use std::sync::Arc;
 use tidegate_relay::goodbye::Goodbyes;
 use tidegate_relay::listener::{
     self, AccessList, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts,
-    ListCollector, ListError, ListenerLimits, Settings, WorkerSlot, Workers,
+    ListCollector, ListError, ListenerLimits, Settings, Workers,
 };
+use tidegate_relay::relay::WorkerSlot;
 use tidegate_relay::relay::{AbuseTracker, ListenerContext, MigratedConnection};
 use tidegate_runtime::metrics::{LiveCollector, Metrics};
 use tidegate_tls::{self as tls, CertificateError, Store};
@@ -255,6 +256,7 @@ fn address(sockets: &[Arc<TcpListener>], settings: &Settings) -> SocketAddr {
 
 pub(crate) struct ListenerSet {
     pub(crate) workers: Workers,
+    /// Those of the workers, and last that of the records.
     pub(crate) worker_slots: Vec<WorkerSlot>,
     pub(crate) goodbyes: Arc<Goodbyes>,
     pub(crate) metrics: Metrics,
@@ -279,7 +281,7 @@ struct OpenListener {
 
 impl ListenerSet {
     pub(crate) fn new(
-        workers: Workers,
+        (workers, records): (Workers, WorkerSlot),
         goodbyes: Arc<Goodbyes>,
         metrics: Metrics,
         connection_limit: Arc<ConnectionLimit>,
@@ -295,7 +297,7 @@ impl ListenerSet {
             ListCollector(listeners.iter().map(access_list).collect())
         })));
         Self {
-            worker_slots: workers.slots.clone(),
+            worker_slots: workers.slots.iter().cloned().chain([records]).collect(),
             workers,
             goodbyes,
             metrics,
@@ -365,7 +367,10 @@ impl ListenerSet {
             active.push(ActiveListener { settings, addr, store, access_list });
         }
         let names: Vec<_> = active.iter().map(|active| active.settings.name.as_str()).collect();
-        self.metrics.listeners.retain(&names);
+        // At the start, the others are those of an old process, whose connections are yet to come.
+        if !before.is_empty() {
+            self.metrics.listeners.retain(&names);
+        }
         self.metrics.rules.retain(|[listener, rule, pool]| {
             let mut settings = active.iter().map(|active| &active.settings);
             settings.any(|settings| settings.name == *listener && settings.has_rule(rule, pool))
@@ -402,9 +407,21 @@ impl ListenerSet {
                 tracing::error!(%listener, %addr, %error, "cannot listen; free the port, and reload");
                 continue;
             }
-            tracing::info!(%listener, %addr, workers = self.worker_slots.len(), "listening");
+            tracing::info!(%listener, %addr, workers = self.workers.slots.len(), "listening");
             open.accept(&self.workers, &self.stop_accepting);
         }
+    }
+
+    /// The slot of the records.
+    pub(crate) fn records(&self) -> &WorkerSlot {
+        &self.worker_slots[self.workers.slots.len()]
+    }
+
+    /// Where the records of the listener with this index in [`Self::active`] belong.
+    pub(crate) fn record_place(&self, index: usize) -> (Arc<ListenerContext>, Arc<ListenerLimits>) {
+        let OpenListener { limits, contexts, .. } = &self.open[index];
+        let context = Arc::clone(&contexts.load()[self.workers.slots.len()]);
+        (context, Arc::clone(limits))
     }
 
     pub(crate) const fn banned(&self) -> &Arc<BannedAddresses> {

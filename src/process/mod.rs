@@ -7,7 +7,7 @@
 //! - `upgrade` replaces the process, by the protocol in `handover`. `systemd` connects it to the
 //!   service manager.
 //! - `signals` and `lifecycle` end it.
-//! - `host`, `sandbox` and `peer_check` are for the start and for `tidegate check`.
+//! - `host`, `sandbox`, `peer_check` and `start_failure` are for the start and for `tidegate check`.
 
 pub(crate) mod admin_server;
 pub(crate) mod control_loop;
@@ -20,6 +20,7 @@ pub(crate) mod reload;
 pub(crate) mod sandbox;
 pub(crate) mod side_servers;
 pub(crate) mod signals;
+pub(crate) mod start_failure;
 pub(crate) mod systemd;
 pub(crate) mod upgrade;
 pub(crate) mod watch;

@@ -10,8 +10,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_api::bans::{BanChange, BanError, BanOrder};
-use tidegate_relay::listener::{AddressSet, BannedAddresses, WorkerSlot};
+use tidegate_relay::listener::{AddressSet, BannedAddresses};
 use tidegate_relay::relay::AbuseTracker;
+use tidegate_relay::relay::WorkerSlot;
 use tidegate_runtime::clock::wall_ms;
 use tidegate_runtime::log::limiter::{LimitedEvent, LogLimiter};
 use tidegate_runtime::orders::Orders;
@@ -44,7 +45,6 @@ const PROPAGATION_MAX: Duration = Duration::from_secs(2);
 /// clients may still be reconnecting.
 const UNBAN_COOLDOWN_MS: u64 = 10 * 60 * 1000;
 
-#[derive(Clone)]
 pub(crate) struct Bans {
     pub(crate) banned: Arc<BannedAddresses>,
     pub(crate) abuse_tracker: Arc<AbuseTracker>,

@@ -8,7 +8,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use tidegate_brokers::pool::Transport;
 use tidegate_relay::goodbye::Goodbyes;
-use tidegate_relay::listener::{ListenerProtocol, Settings, WorkerSlot};
+use tidegate_relay::listener::{ListenerProtocol, Settings};
+use tidegate_relay::relay::WorkerSlot;
 use tidegate_relay::relay::{
     AbuseTracker, ConnectionOrigin, LEGACY_RULE, ListenerContext, MqttRules,
     Settings as RelaySettings, ZoneContexts,
@@ -165,6 +166,7 @@ impl Builder<'_> {
             pool: name.to_owned(),
             rule: route.rule.map(|rule| rule.text.clone()),
             instead_of: route.instead_of.map(str::to_owned),
+            keeper: None,
         });
         // With routes, the client's own TLS goes through to the broker and is not encrypted again.
         let outbound = running.settings.tls.clone().filter(|_| settings.routes.is_none());

@@ -1,5 +1,4 @@
-//! Connects the closer with the cluster. The closer outlives the cluster: after a takeover, the old
-//! process joins again under another name.
+//! Connects the closer with the cluster.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -24,6 +23,11 @@ impl JobExchange {
             *own = reports;
             self.changed.notify_one();
         }
+    }
+
+    /// Has this instance's record sent, for a change that no pool reports.
+    pub(crate) fn announce(&self) {
+        self.changed.notify_one();
     }
 
     pub(crate) fn own(&self) -> Vec<JobReport> {

@@ -5,10 +5,12 @@ use crate::config::{self, Config};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, io};
+use tidegate_relay::goodbye::GoodbyeHost;
 use tidegate_relay::listener::{ConnectionLimit, LimitSettings};
-use tidegate_relay::relay::BufferBudget;
+use tidegate_relay::relay::WorkerSlot;
+use tidegate_relay::relay::{BufferBudget, ConnectionRegistry, WorkerClock};
 use tidegate_runtime::local_ports::LocalPorts;
 use tidegate_runtime::metrics::{Collector, DescriptorEncoder, Families};
 
@@ -36,13 +38,45 @@ impl ResourceLimits {
         let LimitSettings { max_connections: _, buffers_max: _, handshakes_max: _, memory: _ } =
             config.limits;
         self.connection_limit.set_max(connections_max(config));
+        self.change_buffers(config);
+    }
+
+    pub(crate) fn change_buffers(&self, config: &Config) {
         self.buffers.set_max(buffers_max(config));
+    }
+
+    /// The slots of `count` workers, and that of the records.
+    pub(crate) fn slots(&self, count: usize) -> io::Result<(Vec<WorkerSlot>, WorkerSlot)> {
+        let slot =
+            |registry| WorkerSlot { registry: Arc::new(registry), clock: WorkerClock::default() };
+        let workers =
+            (0..count).map(|_| ConnectionRegistry::new(Arc::clone(&self.buffers)).map(slot));
+        Ok((
+            workers.collect::<io::Result<_>>()?,
+            slot(ConnectionRegistry::for_records(Arc::clone(&self.buffers))?),
+        ))
     }
 
     /// The lower of `buffers_max` and `memory`, which both bound the buffers.
     fn buffers_limit(&self) -> usize {
         let memory_max = self.memory.usage().and_then(|(_, max)| usize::try_from(max).ok());
         self.buffers.max().min(memory_max.unwrap_or(usize::MAX))
+    }
+}
+
+/// What the planned closes need to know about the workers.
+pub(crate) fn goodbye_host(workers: Vec<WorkerSlot>, limit: Arc<ConnectionLimit>) -> GoodbyeHost {
+    let permits = Arc::clone(&limit);
+    let places = Arc::clone(&limit);
+    GoodbyeHost {
+        free_places: Box::new(move || places.max().saturating_sub(places.taken())),
+        try_acquire_permit: Box::new(move || Some(Box::new(permits.try_acquire()?))),
+        has_waiting_client: Box::new(move || limit.has_waiting()),
+        scan_clients: Box::new(move |visit| {
+            for WorkerSlot { registry, clock } in &workers {
+                registry.scan_accepted(clock, visit);
+            }
+        }),
     }
 }
 
@@ -54,6 +88,8 @@ impl Collector for ResourceLimits {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut families = Families::new(encoder);
         let ports = LocalPorts::read();
+        let kept_bytes: u64 = self.memory.keepers.all().iter().map(|one| one.buffered_bytes).sum();
+        let kept_bytes = usize::try_from(kept_bytes).unwrap_or(0);
         let rows = [
             (
                 "tidegate_connections_limit",
@@ -63,7 +99,7 @@ impl Collector for ResourceLimits {
             (
                 "tidegate_buffers_held_bytes",
                 "Memory for data that slow clients and brokers have not read yet",
-                self.buffers.held(),
+                self.buffers.held() + kept_bytes,
             ),
             (
                 "tidegate_buffers_limit_bytes",
@@ -160,7 +196,7 @@ pub(crate) fn descriptors_max() -> u64 {
 pub(crate) fn is_out_of_descriptors(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
     causes.any(|cause| {
-        let io = cause.downcast_ref::<std::io::Error>();
+        let io = cause.downcast_ref::<io::Error>();
         io.is_some_and(|io| io.raw_os_error() == Some(Errno::MFILE.raw_os_error()))
     })
 }

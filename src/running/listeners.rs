@@ -8,6 +8,7 @@
 use arc_swap::{ArcSwap, Guard};
 use std::collections::HashSet;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 use tidegate_relay::listener::{AccessList, Settings};
@@ -46,7 +47,14 @@ impl ActiveListener {
         }
         let goes_on = tls.is_none() && next.is_some_and(|next| next.settings.name == *name);
         let access_list = Arc::downgrade(&self.access_list);
-        (!goes_on).then(|| RemovedListener { name: name.clone(), at: now(), access_list, tls })
+        (!goes_on).then(|| RemovedListener {
+            name: name.clone(),
+            at: now(),
+            access_list,
+            allow_file: self.settings.lists.allow.clone(),
+            store: self.store.as_ref().map(Arc::downgrade).unwrap_or_default(),
+            tls,
+        })
     }
 
     /// The store whose revocation lists apply to the connections of `store` from now on. A listener
@@ -90,12 +98,15 @@ impl ActiveListener {
 /// A listener that a reload has removed or renamed. Its clients stay connected, and keep its parts
 /// alive.
 #[derive(Clone, Debug)]
-struct RemovedListener {
-    name: String,
-    at: Instant,
-    access_list: Weak<AccessList>,
+pub(crate) struct RemovedListener {
+    pub(crate) name: String,
+    pub(crate) at: Instant,
+    pub(crate) access_list: Weak<AccessList>,
+    pub(crate) allow_file: Option<PathBuf>,
+    /// The store of its connections.
+    pub(crate) store: Weak<Store>,
     /// Set if the listener's own revocation lists still close its clients.
-    tls: Option<(Weak<Store>, Arc<ServerSettings>)>,
+    pub(crate) tls: Option<(Weak<Store>, Arc<ServerSettings>)>,
 }
 
 impl RemovedListener {
@@ -144,6 +155,16 @@ impl ListenerTable {
         self.removed.store(Arc::new(removed));
         self.active.store(Arc::new(active));
         self.announce_change();
+    }
+
+    /// The removed listeners that still have clients, the latest last.
+    pub(crate) fn removed(&self) -> Vec<RemovedListener> {
+        self.removed.load().iter().filter(|one| one.has_clients()).cloned().collect()
+    }
+
+    /// Adds a listener that only an old process has had.
+    pub(crate) fn add_removed(&self, listener: RemovedListener) {
+        self.removed.store(Arc::new([self.removed(), vec![listener]].concat()));
     }
 
     /// Call this when a listener has loaded a changed file.

@@ -12,7 +12,6 @@ use tidegate_api::members::{MemberResponse, PendingResponses};
 use tidegate_api::orders::ReloadOrder;
 use tidegate_gossip::exchange::REPLY_TIMEOUT;
 use tidegate_gossip::{Cluster, InquiryReply, QueryPurpose};
-use tidegate_tier::members::old_processes::is_old_process_of;
 use tidegate_tier::members::view::{Member, MemberState};
 use tidegate_tier::traffic;
 
@@ -35,6 +34,7 @@ pub(crate) const fn purpose(request: &MemberRequest) -> QueryPurpose {
         | MemberRequest::Empty { .. }
         | MemberRequest::Level { .. }
         | MemberRequest::LevelInstances(_)
+        | MemberRequest::Retire { .. }
         | MemberRequest::Reload(ReloadOrder::Take) => QueryPurpose::Order,
     }
 }
@@ -43,16 +43,6 @@ pub(crate) const fn purpose(request: &MemberRequest) -> QueryPurpose {
 /// still serve clients, unless they were removed.
 pub(crate) fn query(cluster: Option<&Cluster>, request: &MemberRequest) -> PendingResponses {
     query_some(cluster, request, None, |_| true)
-}
-
-/// Has the old processes of this instance read the configuration file that it has just applied.
-/// Nothing depends on the result.
-pub(crate) fn reload_old_processes(cluster: &Cluster) -> impl Future<Output = ()> + use<> {
-    let instance = Arc::clone(&cluster.view().borrow().own_id);
-    let is_selected = |member: &str| is_old_process_of(member, &instance);
-    let request = MemberRequest::Reload(ReloadOrder::Take);
-    let responses = query_some(Some(cluster), &request, None, is_selected);
-    async move { drop(responses.await) }
 }
 
 /// Like [`query`], for the members whose names are selected. Members that were lost after `begun`

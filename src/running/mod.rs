@@ -12,8 +12,8 @@
 //!   duplicate client ids.
 //! - `orders` applies and stores operators' orders, `bans` applies bans. `phase` says whether the
 //!   instance still serves.
-//! - `old_processes` counts the clients that an upgrade has left behind, if necessary in the
-//!   kernel's `socket_table`. `predecessors` knows the processes that serve them.
+//! - `old_processes` lists the processes that upgrades have left behind. `old_members` has what
+//!   those of 0.9.0 need.
 
 pub(crate) mod acme_exchange;
 pub(crate) mod active_config;
@@ -31,6 +31,7 @@ pub(crate) mod member_queries;
 pub(crate) mod memory;
 pub(crate) mod name_bans;
 pub(crate) mod name_exchange;
+pub(crate) mod old_members;
 pub(crate) mod old_processes;
 pub(crate) mod orders;
 mod outage;
@@ -38,8 +39,6 @@ pub(crate) mod own_sockets;
 pub(crate) mod phase;
 pub(crate) mod pool_set;
 pub(crate) mod pools;
-pub(crate) mod predecessors;
-mod socket_table;
 #[cfg(test)]
 pub(crate) mod test_setup;
 pub(crate) mod tier;

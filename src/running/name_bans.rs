@@ -4,7 +4,8 @@
 use super::listeners::ActiveListeners;
 use std::sync::Arc;
 use tidegate_api::name_bans::{NameBanError, NameBanOrder};
-use tidegate_relay::listener::{ListenerProtocol, Settings, WorkerSlot};
+use tidegate_relay::listener::{ListenerProtocol, Settings};
+use tidegate_relay::relay::WorkerSlot;
 use tidegate_runtime::orders::Orders;
 use tidegate_tier::orders::name_bans::{
     BannedField, CommonNameSource, ListenerSight, NameBan, NameBanSet,

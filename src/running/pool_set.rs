@@ -12,6 +12,7 @@ use tidegate_brokers::health::ProbeCollector;
 use tidegate_brokers::pool::{Pool, PoolCollector};
 use tidegate_relay::goodbye::{Holds, WillCollector};
 use tidegate_runtime::metrics::{LiveCollector, Metrics};
+use tidegate_tier::dual_stack::Aliases;
 use tokio::sync::watch;
 
 /// Clones share the list.
@@ -49,6 +50,16 @@ impl Pools {
     pub(crate) fn connections(&self) -> u64 {
         let reports = self.counted().flat_map(|running| running.pool.report());
         reports.map(|report| u64::from(report.traffic.own)).sum()
+    }
+
+    /// The second addresses of the brokers of each pool.
+    pub(crate) fn aliases(&self) -> Vec<Arc<Aliases>> {
+        self.counted().map(|running| running.pool.dual_stack.aliases()).collect()
+    }
+
+    /// A configured pool, or a removed one that still counts.
+    pub(crate) fn find(&self, name: &str) -> Option<&RunningPool> {
+        self.counted().find(|running| running.pool.name() == name)
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&RunningPool> {

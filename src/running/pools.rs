@@ -9,7 +9,7 @@ use super::own_sockets::OwnSockets;
 use crate::config::{Config, PoolConfig};
 use arc_swap::ArcSwap;
 use std::sync::Arc;
-use tidegate_brokers::discovery::{self, DiscoveringPool, Resolver, Source, Status};
+use tidegate_brokers::discovery::{self, DiscoveringPool, FixedEndpoint, Resolver, Source, Status};
 use tidegate_brokers::health::{self, LoadSettings, ProbeManager, ProbeTls, RoutingProbe};
 use tidegate_brokers::pool::{Pool, Transport};
 use tidegate_relay::listener;
@@ -175,6 +175,43 @@ impl PoolDependencies {
         running.publish_names(settings.load_tls.as_ref());
         self.start_discovery(&running);
         running
+    }
+
+    /// Starts a pool that only the old process has had, for the connections to these `brokers`. It
+    /// gets no client, so only its probes matter.
+    pub(crate) fn start_removed(
+        &self,
+        config: &Config,
+        name: &str,
+        brokers: impl Iterator<Item = EndpointId>,
+    ) -> RunningPool {
+        let PoolConfig { pool, health, shown, .. } = config.pools[0].clone();
+        let fixed = |id: EndpointId| FixedEndpoint {
+            addr: id.addr(),
+            weight: 1,
+            max_connections: None,
+            is_backup: false,
+        };
+        let settings = PoolConfig {
+            pool: tidegate_brokers::pool::Settings {
+                name: name.to_owned(),
+                fallback: None,
+                transport: Transport::Tcp,
+                ..pool
+            },
+            source: Source::Fixed(brokers.map(fixed).collect()),
+            health: health::Settings {
+                probe: health::Probe::Tcp,
+                routing: None,
+                shared: false,
+                ..health
+            },
+            tls: None,
+            load: None,
+            load_tls: None,
+            shown,
+        };
+        self.start(config, &settings)
     }
 
     /// Applies changed settings to a running pool. Its endpoints stay until discovery reports

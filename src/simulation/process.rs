@@ -8,19 +8,20 @@ use super::world::{Setup, World};
 use super::{outages, subscribers};
 use crate::admin::members::serve_members;
 use crate::admin::{self, AdminApi};
-use crate::app::assembly::{Assembly, goodbye_host};
+use crate::app::assembly::Assembly;
 use crate::config::{self, Config, Environment};
+use crate::process::handover::KeptState;
 use crate::process::lifecycle::Lifecycle;
-use crate::process::upgrade::migration::CountOverlap;
 use crate::process::upgrade::upgrader::Upgrader;
 use crate::running::active_config::ActiveConfig;
 use crate::running::cluster_link::ClusterLink;
+use crate::running::limits::goodbye_host;
 use crate::running::listeners::ActiveListener;
+use crate::running::old_processes::OldProcesses;
 use crate::running::own_sockets::OwnSockets;
 use crate::running::phase::InstancePhase;
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::PoolDependencies;
-use crate::running::predecessors::Predecessors;
 use arc_swap::ArcSwap;
 use futures_util::FutureExt as _;
 use hyper::{Method, StatusCode};
@@ -34,11 +35,13 @@ use std::time::{Duration, SystemTime};
 use tidegate_brokers::discovery::Resolver;
 use tidegate_brokers::health::VirtualProber;
 use tidegate_brokers::pool::Pool;
+use tidegate_brokers::pool::{PickContext, PickReason};
 use tidegate_gossip::Cluster;
 use tidegate_relay::goodbye::Goodbyes;
-use tidegate_relay::listener::{
-    ConnectionLimit, ListenerLimits, Settings as ListenerSettings, WorkerSlot,
-};
+use tidegate_relay::goodbye::{HoldMirror, SuccessorLink};
+use tidegate_relay::listener::{ConnectionLimit, ListenerLimits, Settings as ListenerSettings};
+use tidegate_relay::relay::WorkerSlot;
+use tidegate_relay::relay::records::KeeperStage;
 use tidegate_relay::relay::socketless::{SocketlessListener, SocketlessPool};
 use tidegate_relay::relay::{BufferBudget, ConnectionOrigin, ConnectionRegistry, WorkerClock};
 use tidegate_runtime::clock::system_clock;
@@ -191,6 +194,7 @@ pub(super) struct Process {
     cluster_tasks: Tasks,
     /// The address that it releases when it ends.
     bound: Mutex<Option<SocketAddr>>,
+    successor: Mutex<Option<Arc<Self>>>,
 }
 
 /// The parts that exist before the process joins the cluster.
@@ -232,7 +236,8 @@ impl Starting {
             metrics: Metrics::new("", "", &config.instance.name),
             config,
             history: Arc::default(),
-            predecessors: Predecessors::default(),
+            old_processes: OldProcesses::default(),
+            duties: Tasks::default(),
             phase: watch::Sender::new(InstancePhase::Ready),
             pools: PoolSet::default(),
             pool_deps,
@@ -252,8 +257,8 @@ impl Starting {
         Self { world: Arc::clone(world), threads, assembly, link, active }
     }
 
-    /// `members`: from the process that it replaces, if any.
-    async fn join(self, number: usize, members: Option<Vec<SocketAddr>>) -> Process {
+    /// `members`: from the process that it replaces.
+    async fn join(self, number: usize, members: Vec<SocketAddr>) -> Process {
         let Self { world, threads, assembly, link, active } = self;
         let cluster_tasks = Tasks::default().on(threads.control.clone());
         let tier = assembly.join_tier(&link, None, members, &cluster_tasks).await.unwrap();
@@ -271,7 +276,18 @@ impl Starting {
         let listener = SocketlessListener { registry, clock, origin, goodbyes: assembly.goodbyes };
         let worker = Worker::start(&world, number, threads.worker.clone(), listener, pools);
         let bound = Mutex::new(Some(cluster.addr()));
-        Process { world, number, threads, worker, api, lifecycle, upgrader, cluster_tasks, bound }
+        Process {
+            world,
+            number,
+            threads,
+            worker,
+            api,
+            lifecycle,
+            upgrader,
+            cluster_tasks,
+            bound,
+            successor: Mutex::default(),
+        }
     }
 }
 
@@ -319,7 +335,7 @@ fn pools_of_listener(pools: &PoolSet) -> Vec<SocketlessPool> {
 
 impl Process {
     pub(super) async fn start(world: &Arc<World>, instance: usize, number: usize) -> Arc<Self> {
-        Arc::new(Starting::new(world, instance).join(number, None).await)
+        Arc::new(Starting::new(world, instance).join(number, Vec::new()).await)
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
@@ -425,41 +441,105 @@ impl Process {
         self.kill();
     }
 
-    /// Starts a new process that takes over, as in `process::upgrade`. This one goes on for the
-    /// connections that cannot move.
+    /// Starts a new process that takes over, as in `process::upgrade`. A connection with TLS goes to
+    /// the new worker, too, where it stands for its record. This process goes on for its logins and
+    /// its holds.
     pub(super) async fn upgrade(self: &Arc<Self>, instance: usize, number: usize) -> Arc<Self> {
         let starting = Starting::new(&self.world, instance);
         let (own_end, new_end) = tokio::io::duplex(200 * 1024);
         let has_keys = starting.link.returns.link_predecessor(new_end);
         let link = self.lifecycle.goodbyes.returns.link_successor(own_end);
-        self.upgrader.tasks.spawn(link.run());
         // The first probes.
         sleep_ms(10).await;
         drop(has_keys.await);
         self.lifecycle.stop_accepting.cancel();
         self.upgrader.suspend_queries().await;
         self.bound.lock().take();
-        let tasks = Tasks::default().on(self.threads.control.clone());
-        let old_member = self.upgrader.join_as_old_process(tasks).await.unwrap();
-        *self.bound.lock() = Some(old_member.cluster.addr());
         let orders = Vec::clone(&self.upgrader.link.orders.now().all);
         starting.link.orders.restore(StoredOrders { orders, ..StoredOrders::default() });
-        let members = self.upgrader.members(Some(&old_member));
-        let overlap = CountOverlap::new(members.len() + 1, self.upgrader.tasks.clone());
-        let new = Arc::new(starting.join(number, Some(members)).await);
+        let own = self.upgrader.as_keeper();
+        let (keeper, kept) = (own.number, self.upgrader.kept_state(own));
+        let Assembly { old_processes, pools, pool_deps, .. } = &starting.assembly;
+        kept.reserve(&old_processes.keepers, pools, pool_deps);
+        let new = Arc::new(starting.join(number, self.upgrader.members()).await);
+        let KeptState { orders, .. } = kept;
+        new.lifecycle.closer.resume(orders);
         // It starts its listeners and its admin API, and reports that it serves.
         sleep_ms(20).await;
-        self.upgrader.act_as_old_process(Some(&old_member));
+        self.upgrader.resign();
+        link.resign(true);
         self.cluster_tasks.end.cancel();
-        let (old, successor) = (Arc::clone(self), Arc::clone(&new.worker));
-        self.threads.control.spawn(async move {
-            old.upgrader.serve_as_old_process(Some(&old_member), &old.api, &old.lifecycle).await;
-            assert!(!old.lifecycle.phase.borrow().is_ready(), "it would report that it is alone");
-            old.worker.move_to(&successor, &overlap).await;
-            let over = old.lifecycle.active_config.borrow().config.instance.handover_drain;
-            old.lifecycle.close_remaining(over).await;
-            old.exit(&old_member.cluster).await;
-        });
+        self.lifecycle.mark_replaced();
+        *self.successor.lock() = Some(Arc::clone(&new));
+        self.threads.control.spawn(Arc::clone(self).work_for_instance(keeper, link));
         new
+    }
+
+    /// The process that decides for this one.
+    fn instance(self: &Arc<Self>) -> Arc<Self> {
+        let successor = self.successor.lock().clone();
+        successor.map_or_else(|| Arc::clone(self), |successor| successor.instance())
+    }
+
+    async fn work_for_instance(self: Arc<Self>, keeper: u32, link: SuccessorLink) {
+        let holds = Arc::clone(&self.lifecycle.goodbyes.holds);
+        let mut link = Some(link);
+        let mut instance = self.instance();
+        self.mirror_holds(&instance);
+        loop {
+            if !Arc::ptr_eq(&instance, &self.instance()) {
+                instance = self.instance();
+                self.mirror_holds(&instance);
+            }
+            if instance.worker.is_dead() {
+                return self.kill();
+            }
+            let keepers = &instance.lifecycle.closer.keepers;
+            self.worker.move_to(&instance.worker, keeper).await;
+            let stage =
+                if self.lifecycle.open() == 0 { KeeperStage::Settled } else { KeeperStage::Swept };
+            if keepers.all().iter().any(|one| one.info.number == keeper && one.stage != stage) {
+                keepers.change(keeper, |one| one.stage = stage);
+            }
+            if stage == KeeperStage::Settled {
+                link.take().into_iter().for_each(SuccessorLink::close);
+                if keepers.arrivals().is_some() {
+                    instance
+                        .upgrader
+                        .link
+                        .pools
+                        .load()
+                        .counted()
+                        .for_each(|one| one.pool.end_reservations());
+                }
+                if holds.held() == 0 && !instance.worker.has_records_of(keeper) {
+                    keepers.remove(keeper);
+                    return self.kill();
+                }
+            }
+            sleep_ms(20).await;
+        }
+    }
+
+    /// Stands in for the socket between the processes, as far as it concerns holds.
+    fn mirror_holds(&self, instance: &Arc<Self>) {
+        let (holds, pools) =
+            (Arc::clone(&self.lifecycle.goodbyes.holds), instance.upgrader.link.pools.clone());
+        let (sender, mut news) = tokio::sync::mpsc::channel(1 << 20);
+        holds.report_to(move |one| drop(sender.try_send(one)));
+        let order = move |number, ending| holds.end(number, ending);
+        let mut mirror = HoldMirror::new(Arc::clone(&instance.lifecycle.goodbyes.holds), order);
+        instance.threads.wills.spawn(async move {
+            while let Some(one) = news.recv().await {
+                mirror.apply(one, |pool, broker| {
+                    let pools = pools.now();
+                    Some(pools.find(pool)?.pool.adopt(
+                        broker,
+                        PickReason::LeastConnections,
+                        PickContext::default(),
+                    ))
+                });
+            }
+        });
     }
 }

@@ -8,11 +8,11 @@ use super::logins::{Answer, Login, NOT_AUTHORIZED, Refusal};
 use super::outages::timeline::{Port, PortState};
 use super::threads::{Ms, SimulatedThread, charge, ms, now_ms, sleep_ms, time_in_queue};
 use super::world::{ClientSide, Listener, World};
-use crate::process::upgrade::migration::CountOverlap;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 use tidegate_brokers::pool::{LateAnswer, Pool, Slot};
@@ -59,6 +59,7 @@ pub(super) struct Worker {
     pub(super) new_pool: Mutex<Option<Arc<SocketlessPool>>>,
     /// By the key in the registry.
     relayed: Mutex<Vec<Option<Relayed>>>,
+    is_dead: AtomicBool,
 }
 
 impl Worker {
@@ -77,6 +78,7 @@ impl Worker {
             pools,
             new_pool: Mutex::default(),
             relayed: Mutex::default(),
+            is_dead: AtomicBool::new(false),
         });
         worker.thread.spawn(Arc::clone(&worker).follow_orders());
         worker
@@ -93,6 +95,7 @@ impl Worker {
     /// Ends the thread and all its connections.
     pub(super) fn kill(&self) {
         self.thread.kill();
+        self.is_dead.store(true, Relaxed);
         let relayed = std::mem::take(&mut *self.relayed.lock());
         drop(relayed);
     }
@@ -186,21 +189,27 @@ impl Worker {
         }
     }
 
-    /// Moves the connections without TLS to the worker of a new process.
-    pub(super) async fn move_to(&self, new: &Arc<Self>, overlap: &CountOverlap) {
+    pub(super) fn is_dead(&self) -> bool {
+        self.is_dead.load(Relaxed)
+    }
+
+    pub(super) fn has_records_of(&self, keeper: u32) -> bool {
+        self.relayed.lock().iter().flatten().any(|one| one.connection.keeper() == Some(keeper))
+    }
+
+    /// Moves the connections to the worker of a new process. Those with TLS stand for records there.
+    pub(super) async fn move_to(&self, new: &Arc<Self>, keeper: u32) {
         let count = u32::try_from(self.relayed.lock().len()).unwrap();
         for key in 0..count {
-            let may_move = |relayed: &mut Relayed| {
-                let has_tls = self.world.brokers.lock().devices[relayed.client.device].has_tls;
-                !has_tls && relayed.broker.is_open() && relayed.connection.may_move()
-            };
-            if let Some(Relayed { broker, slot, connection, client }) = self.take(key, may_move) {
-                let is_full = slot.is_endpoint_full();
-                let former = slot;
-                let slot = new.pool().adopt(former.endpoint(), former.why(), former.pick_context());
-                let slot = slot.unwrap();
-                overlap.release_later(is_full.then_some(former));
-                let connection = new.listener.adopt(&connection);
+            let may_move =
+                |relayed: &mut Relayed| relayed.broker.is_open() && relayed.connection.may_move();
+            if !new.is_dead()
+                && let Some(Relayed { broker, slot, connection, client }) = self.take(key, may_move)
+            {
+                let has_tls = self.world.brokers.lock().devices[client.device].has_tls;
+                let slot = new.pool().adopt(slot.endpoint(), slot.why(), slot.pick_context());
+                let keeper = connection.keeper().or_else(|| has_tls.then_some(keeper));
+                let connection = new.listener.adopt(&connection, keeper);
                 broker.change(|link| (link.process, link.key) = (new.process, connection.key()));
                 new.keep(Relayed { broker, slot, connection, client });
             }

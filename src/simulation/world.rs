@@ -542,11 +542,10 @@ impl World {
                 || self.setup.has_zones && eligibility == Eligibility::Trial
         };
         let running = self.running(None);
-        let kept = running.iter().filter(|process| self.is_kept(process)).count();
         // An old process balances nothing, and `cluster` is the member that it no longer is.
         running.iter().filter(|process| !self.is_kept(process)).all(|process| {
             let snapshot = Arc::clone(&process.pool().snapshot().borrow());
-            process.cluster().view().borrow().members() as usize == self.setup.instances + kept
+            process.cluster().view().borrow().members() as usize == self.setup.instances
                 && snapshot.endpoints.iter().all(|view| is_used(view.eligibility()))
         })
     }

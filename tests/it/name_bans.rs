@@ -169,6 +169,6 @@ async fn a_ban_outlives_an_upgrade_and_reaches_the_old_process() {
     let is_counted = |(_, output): &(i32, String)| output.contains("meter");
     wait::for_value("the old process", async || site.try_run("clients").await, is_counted).await;
     assert_eq!(answer(&site.device(0, 8), &connect("earlier", "user")).await, Some(5));
-    site.try_run("ban --cn device").await;
+    site.run("ban --cn device").await;
     open.closed().await.unwrap();
 }

@@ -164,20 +164,14 @@ async fn a_signal_drains_a_replaced_process_and_closes_the_port_of_one_that_is_n
     rename_listener(&tier, 0);
     let new_process = start_new_process(&tier, 0, "successor.log");
     wait::until("it is followed", || tier.log(0).contains("new process took over")).await;
-    wait::until("both are members", || {
-        let is_old = |name: &String| name.starts_with("lb-0.old-");
-        [2, 0]
-            .map(|index| counted(&tier, index))
-            .iter()
-            .all(|(connections, members)| *connections == 4 && members.iter().any(is_old))
-    })
-    .await;
+    wait::until("the tier counts them", || [2, 0].map(|index| counted(&tier, index).0) == [4, 4])
+        .await;
     // Every instance finds the connections that are left with the old process, and can close them.
     for (index, id) in [(0, "left-0"), (2, "left-2")] {
         let (good, output) = run_cli(&tier, index, &["why", id]);
         assert!(good && output.contains(&format!("{id} from")), "{output}");
         let (good, output) = run_cli(&tier, index, &["kick", id]);
-        let expected = "1 connection is being closed, on lb-0.old-";
+        let expected = "1 connection is being closed, on lb-0";
         assert!(good && output.starts_with(expected), "{output}");
         wait::until("it is closed", || {
             run_cli(&tier, index, &["why", id]).1.contains("ago: kicked")
@@ -186,10 +180,7 @@ async fn a_signal_drains_a_replaced_process_and_closes_the_port_of_one_that_is_n
     }
     drop(left);
     tier.signal(0, rustix::process::Signal::TERM);
-    for _ in 0..5 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        assert!(is_served(&mut first).await, "{}", tier.log(0));
-    }
+    wait::until_async("its last client is closed", async || !is_served(&mut first).await).await;
     drop(first);
     wait::until("it ends", || tier.has_ended(0)).await;
     drop(new_process);

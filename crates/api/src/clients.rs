@@ -85,6 +85,16 @@ pub fn parse_kick(query: &str) -> Option<(QueryScope, Option<u32>)> {
     Some((scope, rate))
 }
 
+/// Parses a query that may only have a rate. The error is the part that is wrong.
+pub fn parse_rate(query: &str) -> Result<Option<u32>, String> {
+    let mut rate = None;
+    parse_query(query, |key, value| {
+        rate = Some(rate_of(&value.filter(|_| key == "rate")?)?);
+        Some(())
+    })?;
+    Ok(rate)
+}
+
 /// `GET /api/v1/clients`
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -124,8 +124,21 @@ pub struct OldProcessView {
     pub instance: String,
     /// The process id; none if it is unknown, as for a process in another container.
     pub pid: Option<u32>,
-    /// The name of the process as a member; none if it is no member.
+    /// The name of the process as a member; none unless it is a member, as those of 0.9.0 are.
     pub member: Option<String>,
+    /// Its release; none if it is unknown.
+    pub version: Option<String>,
+    /// Seconds since it was replaced; none if that is unknown.
+    pub age_s: Option<u64>,
+    /// Its clients; none while their number is unknown.
+    pub connections: Option<u64>,
+    /// `tidegate retire` or SIGTERM has ordered its end.
+    pub retiring: bool,
+    /// It does not answer, so orders have not reached its clients.
+    pub silent: bool,
+    /// It is of 0.9.0 and does not work for its instance, whose lists and counts leave its clients
+    /// out.
+    pub apart: bool,
 }
 
 /// What is under way.
@@ -141,15 +154,25 @@ pub struct ClosingView {
     /// The brokers that are only emptied with `force`, for lack of local ports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub port_shortages: Vec<PortShortageView>,
-    /// The old processes that still run. An order misses those that are not among the `members`
-    /// that have answered.
+    /// The old processes that an order may miss: silent ones, and those of 0.9.0. It has reached
+    /// those that are among the `members` that have answered.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub old_processes: Vec<OldProcessView>,
+    /// All other old processes. Their clients are among those of their instances.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub working_old_processes: Vec<OldProcessView>,
     /// Jobs were left out, because the response to another member is limited.
     pub is_cut: bool,
     /// With `?tier`: all members, this one first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<ClosingMemberView>,
+}
+
+impl ClosingView {
+    /// The old processes of both lists.
+    pub fn all_old_processes(&self) -> impl Iterator<Item = &OldProcessView> {
+        self.old_processes.iter().chain(&self.working_old_processes)
+    }
 }
 
 /// Serializes the response to another member. If it is too long, drops the last jobs.

@@ -69,6 +69,11 @@ pub enum MemberRequest {
     },
     /// Level the clients over the instances.
     LevelInstances(InstanceLevelQuery),
+    /// End the member's old processes.
+    Retire {
+        /// `None`: the configured rate.
+        rate: Option<u32>,
+    },
     /// Read its configuration file again.
     Reload(ReloadOrder),
 }
@@ -107,6 +112,7 @@ impl MemberRequest {
                 Self::Level { pool: pool.into(), query: LevelQuery::parse(query)? }
             }
             Route::LevelInstances => Self::LevelInstances(InstanceLevelQuery::parse(query)?),
+            Route::Retire => Self::Retire { rate: clients::parse_rate(query).ok()? },
             Route::Reload(None) => Self::Reload(ReloadOrder::parse(query)?),
             _ => return None,
         })
@@ -149,6 +155,9 @@ impl MemberRequest {
                 RequestTarget::new("members/level")
                     .value("rate", *rate)
                     .flag("dry_run", *is_dry_run)
+            }
+            Self::Retire { rate } => {
+                RequestTarget::new("old-processes/retire").value("rate", *rate)
             }
             Self::Reload(order) => {
                 RequestTarget::new("reload").flag("check", *order == ReloadOrder::Check)

@@ -73,7 +73,7 @@ impl OrderView {
     }
 }
 
-/// The result of `kick` and `level`.
+/// The result of `kick`, `level` and `retire`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]

@@ -24,6 +24,7 @@ pub enum Route<'p> {
     Pool(Cow<'p, str>),
     Members,
     LevelInstances,
+    Retire,
     Name,
     Acme,
     Renew,
@@ -101,7 +102,7 @@ impl RouteAccess {
 /// segment.
 type RouteEntry = (RouteAccess, &'static str, &'static str, for<'p> fn(Cow<'p, str>) -> Route<'p>);
 
-const ROUTES: [RouteEntry; 36] = [
+const ROUTES: [RouteEntry; 37] = [
     (Open, "/", "", |_| Route::Page),
     (Open, "/healthz", "", |_| Route::Health),
     (Open, "/readyz", "", |_| Route::Ready),
@@ -111,6 +112,7 @@ const ROUTES: [RouteEntry; 36] = [
     (Read, "/api/v1/pools/NAME", "", |name| Route::Pool(name)),
     (Read, "/api/v1/members", "", |_| Route::Members),
     (Write, "/api/v1/members/level", InstanceLevelQuery::FORM, |_| Route::LevelInstances),
+    (Write, "/api/v1/old-processes/retire", "?rate=N", |_| Route::Retire),
     (Read, "/api/v1/name", "", |_| Route::Name),
     (Read, "/api/v1/acme", "", |_| Route::Acme),
     (Write, "/api/v1/acme/renew", "?leaked", |_| Route::Renew),

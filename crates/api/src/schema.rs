@@ -35,6 +35,7 @@ fn paths(generator: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {
         ("GET /api/v1/pools/NAME", generator.subschema_for::<PoolView>()),
         ("GET /api/v1/name", generator.subschema_for::<NameView>()),
         ("POST /api/v1/members/level", generator.subschema_for::<InstanceLevelView>()),
+        ("POST /api/v1/old-processes/retire", generator.subschema_for::<KickView>()),
         ("GET /api/v1/members", generator.subschema_for::<MembersView>()),
         ("GET /api/v1/acme", generator.subschema_for::<AcmeView>()),
         ("POST /api/v1/acme/renew", generator.subschema_for::<AcmeView>()),

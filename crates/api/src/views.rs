@@ -68,8 +68,8 @@ pub struct StatusView {
     /// Another instance of the tier uses the same name, so the other members count only one of the
     /// two.
     pub name_taken: bool,
-    /// The old process of an upgrade still runs, and no command reaches it, because it is no
-    /// member of the tier, or is lost.
+    /// An old process of this instance still runs, and no command reaches it: it is silent, or is
+    /// of 0.9.0 and no member of the tier.
     pub old_process_unreachable: bool,
     /// The old processes of this instance that still run.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -241,7 +241,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError::Keys`]: the former keys stay.
-    pub fn set_keys(&self, keys: &[Secret]) -> Result<(), ClusterError> {
+    pub(crate) fn set_keys(&self, keys: &[Secret]) -> Result<(), ClusterError> {
         Ok(self.inner.transport.keyring.replace(keys)?)
     }
 

@@ -10,3 +10,12 @@ pub mod goodbye;
 pub mod listener;
 pub mod reactor;
 pub mod relay;
+
+use tokio::sync::mpsc;
+
+/// A queue between the processes of an upgrade. It must lose nothing and block nobody, so it has no
+/// limit of its own. Each connection adds only a few entries, and a task of this process reads it.
+#[expect(clippy::disallowed_methods, reason = "the limit of connections bounds it")]
+fn lossless_queue<T>() -> (mpsc::UnboundedSender<T>, mpsc::UnboundedReceiver<T>) {
+    mpsc::unbounded_channel()
+}

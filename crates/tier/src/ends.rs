@@ -60,6 +60,7 @@ pub struct EndMemory<T> {
     places: usize,
     next_number: u64,
     reach: EndReach,
+    began: Instant,
 }
 
 #[derive(Debug)]
@@ -76,7 +77,7 @@ impl<T> EndMemory<T> {
     /// it holds up to half of `places` more.
     pub fn new(places: usize, now: Instant) -> Self {
         let reach = EndReach { since: now, frequent_since: now };
-        Self { entries: Vec::new(), places: places.max(1), next_number: 0, reach }
+        Self { entries: Vec::new(), places: places.max(1), next_number: 0, reach, began: now }
     }
 
     /// Adds an end. Returns those that are forgotten, for the caller to drop outside its lock.
@@ -98,6 +99,16 @@ impl<T> EndMemory<T> {
     /// How far back the memory is complete.
     pub const fn reach(&self) -> EndReach {
         self.reach
+    }
+
+    /// The ends of the former process are remembered, too, and have this reach. What this memory
+    /// has forgotten since its start stays forgotten.
+    pub fn inherit(&mut self, former: EndReach) {
+        let extend = |own: Instant, former| if own > self.began { own } else { former };
+        self.reach = EndReach {
+            since: extend(self.reach.since, former.since),
+            frequent_since: extend(self.reach.frequent_since, former.frequent_since),
+        };
     }
 
     #[cold]

@@ -167,6 +167,22 @@ impl ConnectFailure {
         Self::LABELS[self.index()]
     }
 
+    /// The failure with this label. It has no code.
+    pub fn of(label: &str) -> Option<Self> {
+        let all: [Self; Self::LABELS.len()] = [
+            Self::TcpRefused,
+            Self::DialTimeout,
+            Self::ClosedBeforeConnack,
+            Self::ConnackTimeout,
+            Self::ConnackUnavailable(0),
+            Self::NotMqtt(0),
+            Self::Local,
+            Self::TlsFailed,
+            Self::UpgradeRefused(0),
+        ];
+        all.into_iter().find(|failure| failure.label() == label)
+    }
+
     /// Whether there was no TCP connection, which a probe can see as well.
     pub const fn is_unreachable(self) -> bool {
         matches!(self, Self::TcpRefused | Self::DialTimeout)

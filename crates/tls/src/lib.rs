@@ -38,6 +38,7 @@ mod profile;
 mod refused;
 #[cfg(test)]
 mod resumption_tests;
+mod revocation_files;
 #[cfg(test)]
 mod rewritten_sni_tests;
 mod session_value;
@@ -54,6 +55,7 @@ mod upstream;
 
 pub use acme::IssuedCertificate;
 pub use certificates::CertificateError;
+pub use clients::recheck::serial_and_issuer;
 pub use clients::revocability::CasWithoutList;
 pub use describe::{LEGACY_ADVICE, describe};
 pub use files::TlsFiles;
@@ -65,6 +67,7 @@ pub use fuzzing::client_verifier;
 pub use identity::{ClientCaFile, NameCa, ServedName};
 pub use policy::{GROUPS, ciphers};
 pub use refused::with_refused_certificate;
+pub use revocation_files::RevocationFiles;
 pub use settings::{
     AcmeKeyType, AcmeSubject, CipherOrder, ClientAuth, ClientSettings, CrlExpired, CrlMissing,
     MinVersion, OnRevoked, PairSettings, ServerSettings, TicketKeys,

@@ -320,16 +320,29 @@ impl Store {
         self.successor.get().map_or_else(|| self.current.load(), |successor| successor.latest())
     }
 
-    /// Whether `on_revoked = "close"` ends this connection.
-    pub fn closes(&self, connection: &TlsState) -> bool {
-        self.latest().clients.closes_revoked && self.revokes(connection)
+    /// The store whose lists apply to the connections of this one.
+    pub fn last_successor(self: &Arc<Self>) -> &Arc<Self> {
+        self.successor.get().map_or(self, Self::last_successor)
     }
 
-    /// Whether the current lists revoke the client of this connection, whose handshake is complete.
-    pub fn revokes(&self, connection: &TlsState) -> bool {
+    /// Whether `on_revoked = "close"` ends the connection with this chain.
+    pub fn closes(&self, chain: &[CertificateDer<'_>]) -> bool {
+        self.latest().clients.closes_revoked && self.revokes(chain)
+    }
+
+    /// Whether [`Self::closes`] may hold for a chain that has a certificate with these
+    /// [fields](crate::serial_and_issuer).
+    pub fn may_close(&self, serial: &[u8], issuer: &[u8]) -> bool {
+        let clients = &self.latest().clients;
+        clients.closes_revoked
+            && clients.recheck.as_ref().is_some_and(|recheck| recheck.may_revoke(serial, issuer))
+    }
+
+    /// Whether the current lists revoke a client that has sent this chain in its handshake.
+    pub fn revokes(&self, chain: &[CertificateDer<'_>]) -> bool {
         let identity = self.latest();
         let recheck = identity.clients.recheck.as_ref();
-        recheck.is_some_and(|recheck| recheck.revokes(connection.certificates(), UnixTime::now()))
+        recheck.is_some_and(|recheck| recheck.revokes(chain, UnixTime::now()))
     }
 
     /// Whether [`Self::closes`] may give other answers than before the last call of this.

@@ -438,9 +438,15 @@ async def test_a_mixed_tier_is_upgraded_and_rolled_back_without_harm(bed, releas
                 for listener, transport in (("mqtt", Transport.TCP), ("ws", Transport.WS)):
                     own = sum(client.instance == instance and client.kind.transport == transport for client in plain)
                     await eventually(lambda: member.get(f"clients?listener={listener}"), lambda view: len(view["clients"]) == own)
-                await throughout(KEPT_S, site.ledger.dropped, lambda count: count == closed)
-                old.send_signal(signal.SIGTERM)
+                # The release serves no old process, so that closes its clients by itself.
+                if next_binary != released:
+                    await throughout(KEPT_S, site.ledger.dropped, lambda count: count == closed)
+                    if member is site.tier.instances[-1]:
+                        await site.tier.command("retire")
+                    else:
+                        old.send_signal(signal.SIGTERM)
                 await old.ended()
+                assert old.exit_code == 0
                 print(f"\n{member.name} has kept {len(old_events)} events and {sum(map(len, old_history.values()))} history points", end="")
                 await site.all_connected()
             # A will that was not cancelled appears only now.

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import signal
 import ssl
 from collections.abc import Sequence
 
@@ -124,7 +123,7 @@ async def test_five_upgrades_close_nobody_and_commands_reach_all_old_processes(b
     for number, generation in enumerate(generations):
         await generation.connect(number, ca.client())
         await start(lb)
-        await eventually(lambda: lb.get("status"), lambda status: status["connections"] == (number + 1) * DEVICES)
+        await eventually(lambda: lb.get("status"), lambda status: status["connections"] == 2 * (number + 1) * DEVICES)
     old = lb.processes[:-1]
     lb.write_config(lb.config.read_text() + "max_connections = 5000\n")
     other.write_config(other.config.read_text() + "max_connections = 5000\n")
@@ -137,7 +136,8 @@ async def test_five_upgrades_close_nobody_and_commands_reach_all_old_processes(b
     assert (await other.get("problems?tier"))["problems"] == []
     assert [line for member in tier for line in member.log.read_text().splitlines() if " WARN " in line or " ERROR " in line] == []
     assert (sum(generation.closed() for generation in generations), wills) == (0, [])
-    assert await lb.metric("old_process_connections") == UPGRADES * DEVICES
+    counts = [await lb.metric(name) for name in ("connections_joined", "old_process_connections", "old_process_clients")]
+    assert counts == [2 * UPGRADES * DEVICES, 0, UPGRADES * DEVICES]
     assert [listed["pid"] for listed in (await lb.get("status"))["old_processes"]] == [process.pid for process in old]
     print(f"\n{UPGRADES} upgrades and a key change under {2 * UPGRADES * DEVICES} clients: none closed, no will, no alert, no warning")
     print(f"each old process has {DEVICES} clients, and KiB of its own memory: {[process.status('RssAnon') for process in old]}")
@@ -154,7 +154,6 @@ async def test_five_upgrades_close_nobody_and_commands_reach_all_old_processes(b
     assert (await other.endpoints())[0]["cluster_connections"] == 0
     print(f"kick and ban have closed 1 client of each old process, and empty {emptied}")
 
-    for process in old:
-        process.send_signal(signal.SIGTERM)
-    await eventually(lambda: [process.exit_code for process in old], lambda codes: codes == [0] * UPGRADES, within_s=70)
+    print(await other.command("retire"))
+    await eventually(lambda: [process.exit_code for process in old], lambda codes: codes == [0] * UPGRADES)
     await eventually(lambda: all(device.is_closed for generation in generations for device in generation.with_tls))

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 # What differs between two runs, in the order in which it is masked: fingerprints, dates, durations, other numbers, lists, plurals.
 VARYING = (
-    (r"\(commit [^)]*\)|\b[0-9a-f]{8}\b|(?<=serial=)\w+|(?<=\.old-)[0-9a-f]{4}", "#"),
+    (r"\(commit [^)]*\)|\b[0-9a-f]{8}\b|(?<=serial=)\w+", "#"),
     (r"\b[A-Z][a-z]{2} +\d+ \d\d:", "#:"),
     (r"<?\d+(\.\d+)? (ms|s|min|h|d)\b( \d+ (s|min|h)\b)?", "#"),
     (r"\d+(\.\d+)?", "#"),

@@ -10,7 +10,7 @@ mod points;
 mod recent;
 mod ring;
 
-use crate::running::old_processes::OldProcesses;
+use crate::running::old_members::OldMemberClients;
 use crate::running::pool_set::PoolSet;
 use parking_lot::Mutex;
 use points::{ConnackLatency, EndpointPoint, InstancePoint, per_second};
@@ -86,7 +86,7 @@ impl MetricHistory {
         self: Arc<Self>,
         metrics: Metrics,
         pools: PoolSet,
-        old: OldProcesses,
+        old: OldMemberClients,
     ) {
         let (_, mut before) = read(&metrics);
         let first = Arc::new(Baseline::at(before.closed.clone()));

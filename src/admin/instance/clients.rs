@@ -2,9 +2,9 @@
 //! nothing between queries.
 
 use super::past::{self, unix_ms_before};
-use crate::closing::Closer;
+use crate::closing::{Closer, is_on, selects};
+use crate::running::old_members::Predecessors;
 use crate::running::pool_set::PoolSet;
-use crate::running::predecessors::Predecessors;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ use tidegate_api::clients::{
 };
 use tidegate_api::name_bans::BannedNameView;
 use tidegate_brokers::pool::client_id_conflicts::OtherClient;
-use tidegate_relay::listener::WorkerSlot;
 use tidegate_relay::relay::ConnectionView;
+use tidegate_relay::relay::WorkerSlot;
 use tidegate_relay::relay::busiest::ConnectStats;
 use tidegate_relay::relay::refusals::RefusalSummary;
 use tidegate_runtime::client_class::ClientClass;
@@ -55,7 +55,7 @@ impl LiveClients {
             sort => self.top(query, sort, &mut bytes_left),
         };
         if query.selector.is_some() {
-            let aliases = self.aliases();
+            let aliases = self.pools.load().aliases();
             let (ended, is_cut) = past::ended_clients(
                 &self.worker_slots,
                 query.limit.saturating_sub(view.clients.len()),
@@ -186,7 +186,7 @@ impl LiveClients {
 
     /// Clients in the order of the registries, from the cursor on. `bytes_left`: of the response.
     fn first(&self, query: &ClientQuery, bytes_left: &mut usize) -> ClientsView {
-        let (mut clients, aliases) = (Vec::new(), self.aliases());
+        let (mut clients, aliases) = (Vec::new(), self.pools.load().aliases());
         let (first, mut position) = query.cursor;
         for (worker, WorkerSlot { registry, clock }) in
             self.worker_slots.iter().enumerate().skip(first)
@@ -211,7 +211,7 @@ impl LiveClients {
     /// The first clients in the given order. Keeps no more than `query.limit` of them while it
     /// visits all connections.
     fn top(&self, query: &ClientQuery, sort: ClientSort, bytes_left: &mut usize) -> ClientsView {
-        let (mut kept, aliases) = (BTreeMap::new(), self.aliases());
+        let (mut kept, aliases) = (BTreeMap::new(), self.pools.load().aliases());
         let mut number = 0_usize;
         let mut is_cut = false;
         let readings = self.readings.lock();
@@ -256,19 +256,9 @@ impl LiveClients {
         }
     }
 
-    /// Closes the selected connections that exist now, and returns their number.
-    pub(crate) fn kick(&self, selector: &ClientSelector, rate: Option<u32>) -> usize {
-        let aliases = self.aliases();
-        self.closer.kick(selector, rate, |connection| selects(selector, connection, &aliases))
-    }
-
     fn split_of(&self, client: &ClientView) -> Option<String> {
         let broker = client.endpoint.filter(|_| client.ended.is_none())?;
         self.pools.load().get(&client.pool)?.split_at(broker.into())
-    }
-
-    fn aliases(&self) -> Vec<Arc<Aliases>> {
-        self.pools.load().counted().map(|running| running.pool.dual_stack.aliases()).collect()
     }
 
     /// The zone of the client's broker, if the pool has zones, and that of this instance if it is
@@ -351,26 +341,6 @@ impl LiveClients {
             }),
         }
     }
-}
-
-/// Whether `address` is one of the addresses of the connection's broker.
-fn is_on(address: SocketAddr, connection: &ConnectionView<'_>, aliases: &[Arc<Aliases>]) -> bool {
-    connection.endpoint().is_some_and(|endpoint| {
-        endpoint.addr() == address
-            || aliases.iter().any(|of_pool| of_pool.broker(address.into()) == endpoint)
-    })
-}
-
-fn selects(
-    selector: &ClientSelector,
-    connection: &ConnectionView<'_>,
-    aliases: &[Arc<Aliases>],
-) -> bool {
-    let endpoint = match selector {
-        ClientSelector::Socket(address) => is_on(*address, connection, aliases).then_some(*address),
-        ClientSelector::At(_) | ClientSelector::Id(_) => None,
-    };
-    selector.matches(connection.client_id(), connection.client(), endpoint)
 }
 
 fn matches_query(

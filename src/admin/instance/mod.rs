@@ -16,17 +16,18 @@ use crate::release::{self, VERSION};
 use crate::running::active_config::{ConfigDrift, ConfigReceiver, ReloadRequest};
 use crate::running::fingerprint::combine;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
+use crate::running::old_processes::OldProcesses;
 use crate::running::orders::file::StoreState;
 use crate::running::phase::{InstancePhase, PhaseReceiver};
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::RunningPool;
-use crate::running::predecessors::Predecessors;
 use crate::running::tier::Tier;
 use crate::running::watched_files::FileWatchHandle;
 use crate::running::{bans, member_queries, name_bans, orders};
 use clients::LiveClients;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_api::acme::{AcmeView, RenewalRefusal};
@@ -90,7 +91,7 @@ pub(crate) struct InstanceBackend {
     pub(crate) closer: Arc<Closer>,
     pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) history: Arc<MetricHistory>,
-    pub(crate) predecessors: Predecessors,
+    pub(crate) old_processes: OldProcesses,
     /// The facts that were collected last.
     pub(crate) facts: Mutex<Option<(Instant, MemberFacts)>>,
     pub(crate) access_differences: Mutex<AccessDifferences>,
@@ -103,13 +104,20 @@ impl InstanceBackend {
     }
 
     fn old_processes(&self) -> Vec<OldProcessView> {
-        let all = self.predecessors.all(self.view().as_deref()).into_iter();
-        let views = all.map(|old| OldProcessView {
-            instance: self.name.clone(),
-            pid: old.pid,
-            member: old.member.as_deref().map(str::to_owned),
-        });
-        views.collect()
+        self.old_processes.views(&self.name, self.view().as_deref())
+    }
+
+    /// Adds what earlier processes have counted, as the metrics do.
+    fn continue_totals(&self, pool: &mut PoolView) {
+        for endpoint in &mut pool.endpoints {
+            let labels =
+                format!("_total{{pool=\"{}\",endpoint=\"{}\"", pool.name, endpoint.address);
+            let inherited =
+                |family| self.metrics.inherited(&format!("tidegate_endpoint_{family}{labels}"));
+            endpoint.picks_total += inherited("picks");
+            endpoint.failures_total += inherited("connect_failures");
+            endpoint.ejections_total += inherited("ejections");
+        }
     }
 
     fn view(&self) -> Option<Arc<ClusterView>> {
@@ -164,6 +172,7 @@ impl AdminBackend for InstanceBackend {
         let totals = self.metrics.listeners.totals();
         // `ready` also returns the phase, whose lock must not be taken twice at the same time.
         let ReadinessView { ready, phase, awaits_certificate, .. } = self.ready();
+        let old_processes = self.old_processes();
         StatusView {
             name: self.name.clone(),
             version: VERSION.to_owned(),
@@ -182,9 +191,8 @@ impl AdminBackend for InstanceBackend {
             config_file_differs: self.file_differs.get(),
             short_of_memory: self.connection_limit.is_memory_short(),
             name_taken: self.view().is_some_and(|view| view.duplicate.is_some()),
-            old_process_unreachable: (self.predecessors.all(self.view().as_deref()).iter())
-                .any(|old| !old.is_received),
-            old_processes: self.old_processes(),
+            old_process_unreachable: old_processes.iter().any(|old| old.silent),
+            old_processes,
             closing: self.closer.jobs(&self.name),
             // The route knows the token of the request.
             may_write: false,
@@ -224,7 +232,11 @@ impl AdminBackend for InstanceBackend {
         let (view, orders) = (self.view(), self.tier.orders.now());
         let pools = self.pools.load();
         let view = |running| pool_view(running, &self.closer, &orders, view.as_deref());
-        pools.current.iter().map(view).collect()
+        let mut views: Vec<_> = pools.current.iter().map(view).collect();
+        for pool in &mut views {
+            self.continue_totals(pool);
+        }
+        views
     }
 
     fn members(&self) -> MembersView {
@@ -397,8 +409,25 @@ impl AdminBackend for InstanceBackend {
         let sessions = self.closer.sessions(&self.name, &self.drained());
         let jobs = self.closer.jobs(&self.name);
         let port_shortages = ports::shortages(&self.name, &self.pools.load(), &jobs);
-        let old_processes = self.old_processes();
-        ClosingView { jobs, sessions, port_shortages, old_processes, ..ClosingView::default() }
+        let (old_processes, working_old_processes) =
+            self.old_processes().into_iter().partition(|old| old.apart || old.silent);
+        ClosingView {
+            jobs,
+            sessions,
+            port_shortages,
+            old_processes,
+            working_old_processes,
+            ..ClosingView::default()
+        }
+    }
+
+    fn catch_up(&self, with_traffic: bool) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(self.old_processes.keepers.ask(with_traffic))
+    }
+
+    fn retire(&self, rate: Option<u32>) -> usize {
+        let connections = self.old_processes.retire(rate, self.view().as_deref());
+        usize::try_from(connections).unwrap_or(usize::MAX)
     }
 
     fn closing_members(&self) -> Vec<ClosingMemberView> {
@@ -503,7 +532,7 @@ impl WalkingBackend for InstanceBackend {
     }
 
     fn kick(&self, selector: &ClientSelector, rate: Option<u32>) -> usize {
-        self.clients.kick(selector, rate)
+        self.closer.kick(selector, rate, Instant::now().into_std())
     }
 
     fn empty(&self, endpoint: EndpointId, pool: Option<&str>, rate: Option<u32>) -> usize {

@@ -64,7 +64,6 @@ impl InstanceBackend {
         &self,
         query: InstanceLevelQuery,
     ) -> Result<InstanceLevelView, InstanceObstacle> {
-        // This includes the old process of an upgrade.
         if !self.phase.borrow().is_ready() {
             return Err(InstanceObstacle::Members);
         }

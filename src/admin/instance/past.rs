@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 use tidegate_api::clients::{ClientView, MemoryView};
-use tidegate_relay::listener::WorkerSlot;
 use tidegate_relay::relay::ConnectionView;
+use tidegate_relay::relay::WorkerSlot;
 use tidegate_runtime::clock::{now, wall_time};
 use tidegate_tier::ends::{AnswerPlaces, EndReach};
 use tidegate_tier::sort::SharedSort as _;

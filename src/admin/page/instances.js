@@ -31,6 +31,19 @@ const hostNow = member => {
   const clients = isRunning(member) && !member.uncounted ? member.connections : null;
   return [clients, current(host.refused_per_s), current(host.cpu_percent), current(host.memory_mb)];
 };
+// One of 0.9.0 that is a member has a row of its own.
+let oldProcesses = [];
+const oldProcessesOf = closing => [...closing.old_processes || [], ...closing.working_old_processes || []].filter(oldProcess => !oldProcess.member);
+const oldProcessLine = oldProcess => line(
+  [
+    "old process" + (oldProcess.pid ? " " + oldProcess.pid : ""),
+    oldProcess.version,
+    oldProcess.age_s !== null && "replaced " + span(oldProcess.age_s) + " ago",
+    oldProcess.connections !== null && counted(oldProcess.connections, "client"),
+    oldProcess.retiring && "retiring",
+    oldProcess.silent && "does not answer",
+  ].filter(Boolean).map(visible).join(", "),
+);
 const showInstances = () => {
   const rows = [...members, ...missing.map(missingRow)];
   const here = members.find(member => member.self) || {}, plots = plotsOf(HOST_PLOTS, members.map(member => hours.hostOf(member.id)));
@@ -55,6 +68,7 @@ const showInstances = () => {
             "",
             member.version || "–",
             !isOld(member) && compared("version", here.version, member.version),
+            oldProcesses.filter(oldProcess => oldProcess.instance === member.id).map(oldProcessLine),
             compared("configuration", here.config_fingerprint, member.config_fingerprint),
             compared("listeners", here.listeners_fingerprint, member.listeners_fingerprint),
           ),

@@ -181,7 +181,7 @@ const whole = repeat(TIER_MS, async isCurrent => {
     for (const show of shows) show();
   };
   await Promise.all([
-    part("closing?tier", answer => tierJobs = answer ? answer.jobs : [], showState),
+    part("closing?tier", answer => [tierJobs, oldProcesses] = [answer?.jobs || [], oldProcessesOf(answer || {})], showState),
     part("history?tier&span=1m&points=6", answer => minute = curves(answer, 0), showState),
     part(
       // In the first minutes, coarse steps would give only a few dots.

@@ -309,6 +309,10 @@ impl AdminBackend for FakeBackend {
         NameView::default()
     }
 
+    fn retire(&self, _: Option<u32>) -> usize {
+        0
+    }
+
     fn closing(&self) -> ClosingView {
         let job = JobView {
             unserved: 0,

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::admin::page::{PAGE, element};
+use tidegate_api::closing::{ClosingView, OldProcessView};
 use tidegate_api::name::NameEntryView;
 use tidegate_api::name_bans::NameBanView;
 use tidegate_runtime::close_reason::CloseReason;
@@ -66,6 +67,7 @@ fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
     let (host, broker) = (history["instances"][0].clone(), history["endpoints"][0].clone());
     let event = get("/api/v1/events", "/events/0");
     let drain = get("/api/v1/drains", "/drains/0");
+    let closing = json!(with_old_processes());
     let member = get("/api/v1/members", "/members/0");
     let endpoint = get("/api/v1/pools", "/pools/0/endpoints/0");
     vec![
@@ -84,6 +86,8 @@ fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
         ("candidate", json!(NameEntryView::default())),
         ("listener", get("/api/v1/listeners", "/listeners/0")),
         ("job", get("/api/v1/closing?tier", "/jobs/0")),
+        ("oldProcess", closing["old_processes"][0].clone()),
+        ("closing", closing),
         ("order", drain.clone()),
         ("drain", drain),
         ("ban", get("/api/v1/bans", "/bans/0")),
@@ -99,6 +103,11 @@ fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
         ("broker", broker),
         ("history", history),
     ]
+}
+
+fn with_old_processes() -> ClosingView {
+    let old = vec![OldProcessView { retiring: true, silent: true, ..OldProcessView::default() }];
+    ClosingView { old_processes: old.clone(), working_old_processes: old, ..ClosingView::default() }
 }
 
 #[test]

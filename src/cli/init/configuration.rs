@@ -135,8 +135,7 @@ fn head(plan: &TierPlan, instance: &PlannedInstance, instance_keys: &str) -> Str
     } else {
         ""
     };
-    // An instance that is alone needs the table, too: after an upgrade, commands reach the old
-    // process through it.
+    // An instance that is alone gets the table, too, so that others can join it without a restart.
     let others = plan.instances.iter().filter(|other| other.host != instance.host);
     let seeds = array(others.map(|other| plan.address(other, PortUse::Gossip)));
     let acme = acme::table(plan, instance);

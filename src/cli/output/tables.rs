@@ -8,6 +8,7 @@ use super::levelling::{fallback, uneven};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use tidegate_api::closing::JobView;
+use tidegate_api::closing::OldProcessView;
 use tidegate_api::history::{EndpointHistory, HistoryView};
 use tidegate_api::problems::ProblemView;
 use tidegate_api::views::{
@@ -170,11 +171,7 @@ pub(crate) fn status_table(status: &StatusView, problems: &[ProblemView]) -> Str
         let (pool, since) = (plain(&outage.pool), span(outage.for_s));
         rows.push(("outage", format!("pool {pool} has had no healthy broker for {since}")));
     }
-    for old in &status.old_processes {
-        let member = old.member.as_ref().map(|name| format!(" ({})", plain(name)));
-        let pid = old.pid.map_or_else(|| "with an unknown id".to_owned(), |pid| pid.to_string());
-        rows.push(("old process", pid + &member.unwrap_or_default()));
-    }
+    rows.extend(status.old_processes.iter().map(|old| ("old process", old_process_line(old))));
     rows.extend(status.closing.iter().map(|job| ("closing", job_line(job))));
     labelled(&rows) + &problems.iter().map(problem_lines).collect::<String>()
 }
@@ -271,6 +268,21 @@ fn discovery(discovery: &DiscoveryView) -> String {
         write!(out, ", last error: {}", plain(error)).ok();
     }
     out
+}
+
+/// Such as `4711: release 0.10.0, replaced 3h ago, 120 clients`.
+fn old_process_line(old: &OldProcessView) -> String {
+    let member = old.member.as_ref().map(|name| format!(" ({})", plain(name))).unwrap_or_default();
+    let pid = old.pid.map_or_else(|| "with an unknown id".to_owned(), |pid| pid.to_string());
+    let facts = [
+        old.version.as_ref().map(|version| format!("release {}", plain(version))),
+        old.age_s.map(|age_s| format!("replaced {} ago", span(age_s))),
+        old.connections.map(|connections| crate::cli::counted(connections, "client")),
+        old.retiring.then(|| "retiring".to_owned()),
+        old.silent.then(|| "does not answer".to_owned()),
+    ];
+    let facts: Vec<_> = facts.into_iter().flatten().collect();
+    format!("{pid}{member}{}{}", if facts.is_empty() { "" } else { ": " }, facts.join(", "))
 }
 
 #[cfg(test)]

@@ -7,11 +7,9 @@
 //! settings without `..`, so a new key does not compile until it is applied there or named as one
 //! of the other kinds. A key that needs a restart is also listed in `transaction::FIXED`.
 //!
-//! The owners are mostly `process::listener_set` and `running::pools`. [`old_process`] has the
-//! reloads after an upgrade.
+//! The owners are mostly `process::listener_set` and `running::pools`.
 
 mod error;
-mod old_process;
 mod transaction;
 
 pub(crate) use transaction::needs_restart;
@@ -24,7 +22,7 @@ use crate::config::{Config, ConfigError, InstanceSettings, LogSettings};
 use crate::running::active_config::{ActiveConfig, ConfigDrift, refused};
 use crate::running::cluster_link;
 use crate::running::limits::ResourceLimits;
-use crate::running::member_queries::reload_old_processes;
+use crate::running::old_members;
 use crate::running::phase::PhaseReceiver;
 use crate::running::pool_set::{PoolSet, Pools};
 use crate::running::pools::{PoolDependencies, RunningPool};
@@ -93,7 +91,7 @@ impl Reloader {
         let Some(path) = self.path.clone() else {
             return refused(vec!["there is no configuration file".to_owned()]);
         };
-        let (active, workers) = (listeners.active.load_full(), listeners.worker_slots.len());
+        let (active, workers) = (listeners.active.load_full(), listeners.workers.slots.len());
         let side_sockets = self.side.sockets();
         let reading =
             transaction::prepare(path, Arc::clone(&running), active, side_sockets, workers);
@@ -239,7 +237,7 @@ impl Reloader {
         self.files.reset();
         self.active_config.send_replace(active_config);
         if let Some(cluster) = cluster {
-            self.pool_deps.tasks.spawn(reload_old_processes(&cluster));
+            self.pool_deps.tasks.spawn(old_members::reload(&cluster));
             // Changes of the pools are sent with the next push.
             let notification = async move { cluster.notify_change().await };
             self.pool_deps.tasks.spawn(notification);

@@ -72,16 +72,6 @@ pub(super) async fn prepare(
     }
 }
 
-/// Only reads the file.
-pub(super) async fn load(path: PathBuf) -> Result<Config, ReloadError> {
-    let reading = tokio::task::spawn_blocking(move || config::load(&path));
-    match tokio::time::timeout(TIMEOUT, reading).await {
-        Ok(Ok(loaded)) => loaded.map_err(ReloadError::Config),
-        Ok(Err(_panicked)) => Err(ReloadError::Panicked),
-        Err(_elapsed) => Err(ReloadError::Timeout(TIMEOUT)),
-    }
-}
-
 fn read(
     path: &Path,
     running: &ActiveConfig,

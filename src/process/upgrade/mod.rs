@@ -2,10 +2,14 @@
 //! `upgrader` those of the old one, `migration` moves the connections.
 //!
 //! The new process finds the old one in `app::instance`, and receives copies of its sockets
-//! (`handover`). Connections without TLS then move, and the old process keeps the others, perhaps
-//! for weeks: `reload::old_process` has what it still applies. Under systemd, `cli::service` starts the new process.
+//! (`handover`). Connections without TLS then move. The old process keeps the others, perhaps for
+//! weeks, and works for the new one: `replaced` has that life, `succession` the new process's side,
+//! and `places` the listeners of those connections. Under systemd, `cli::service` starts the new
+//! process.
 
 pub(crate) mod migration;
-mod old_member;
+mod places;
+pub(crate) mod replaced;
+pub(crate) mod succession;
 pub(crate) mod takeover;
 pub(crate) mod upgrader;

@@ -4,7 +4,7 @@ use super::migration::MigrationReceiver;
 use crate::acme::certificate_for_start;
 use crate::admin::history::MetricHistory;
 use crate::config::Config;
-use crate::process::handover::{HandoverError, HandoverSocket, OldProcess};
+use crate::process::handover::{HandoverError, HandoverSocket, KeptState, OldProcess};
 use crate::process::listener_set::PreparedListeners;
 use crate::process::systemd::service;
 use crate::running::acme_exchange::ServedCertificate;
@@ -37,15 +37,18 @@ pub(crate) struct InheritedTier {
     pub(crate) orders: Vec<Order>,
     pub(crate) members: Vec<SocketAddr>,
     pub(crate) predecessors: Vec<Predecessor>,
+    pub(crate) kept: Option<KeptState>,
 }
 
-/// Makes the old process stop accepting when this one is ready, and applies its state.
+/// Makes the old process stop accepting when this one is ready, and applies its state. `workers`: their
+/// number.
 pub(crate) async fn take_over(
     old_process: Option<OldProcess>,
     pools: &PoolSet,
     returns: &Arc<Returns>,
     metrics: &Metrics,
     history: &MetricHistory,
+    workers: usize,
 ) -> Result<(Option<OldProcess>, InheritedTier), HandoverError> {
     let Some(mut old_process) = old_process else {
         return Ok((None, InheritedTier::default()));
@@ -62,12 +65,18 @@ pub(crate) async fn take_over(
     let without = pools_without_a_broker(pools);
     let taking = tokio::task::spawn_blocking(move || old_process.take_over(without));
     let taken = taking.await.map_err(|error| HandoverError::Io(io::Error::other(error)))?;
-    let (old_process, inherited_state) = taken.map_err(|error| name_closed_api(error, pools))?;
+    let (old_process, mut inherited_state) =
+        taken.map_err(|error| name_closed_api(error, pools))?;
     if let Some(has_keys) = has_keys {
         drop(tokio::time::timeout(KEYS_TIMEOUT, has_keys).await);
     }
     let predecessors = inherited_state.predecessors_with(old_process.pid());
-    metrics.inherit(&inherited_state.counters);
+    let kept = inherited_state.take_kept(old_process.pid());
+    metrics.inherit(
+        &inherited_state.counters,
+        kept.as_ref().map_or(&[], |kept| &kept.counters),
+        workers,
+    );
     recorder::resume(inherited_state.events);
     history.resume(&inherited_state.history);
     if let Some(members) = inherited_state.name_members {
@@ -81,7 +90,7 @@ pub(crate) async fn take_over(
         }
     }
     let (orders, members) = (inherited_state.orders, inherited_state.members);
-    Ok((Some(old_process), InheritedTier { orders, members, predecessors }))
+    Ok((Some(old_process), InheritedTier { orders, members, predecessors, kept }))
 }
 
 fn pools_without_a_broker(pools: &PoolSet) -> Vec<String> {

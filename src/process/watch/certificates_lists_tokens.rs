@@ -19,9 +19,7 @@ use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_gossip::{Cluster, key_lines};
 use tidegate_relay::listener::{AccessList, AddressSet, ListKind, read_list};
-use tidegate_runtime::encoding;
 use tidegate_runtime::error_chain::Chain;
 use tidegate_runtime::secret::Secret;
 use tidegate_tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
@@ -46,8 +44,6 @@ pub(super) enum FileOwner {
     List(Arc<AccessList>, ListKind, PathBuf),
     Pool(OutboundTls),
     Token(TokenField, AdminToken),
-    /// Only in an old process. An instance changes its keys in a reload.
-    GossipKeys(Cluster, PathBuf),
 }
 
 /// Owners by their names in the log.
@@ -124,27 +120,12 @@ impl FileOwner {
         matches!(self, Self::List(..))
     }
 
-    /// Whether the files matter to a process that accepts no clients. Revocation lists close
-    /// connections, and an `allow_file` exempts them from bans.
-    pub(super) fn concerns_old_process(&self) -> bool {
-        match self {
-            Self::Listener(store, _) | Self::RemovedListener(store, _) => {
-                store.client_digest().is_some()
-            }
-            Self::List(_, which, _) => *which == ListKind::Allow,
-            Self::Pool(_) | Self::GossipKeys(..) => true,
-            Self::Token(..) => false,
-        }
-    }
-
     /// Whether the files decide which clients get in.
     pub(super) fn is_access_control(&self) -> bool {
         match self {
             Self::Listener(store, _) => store.client_digest().is_some(),
             Self::List(..) => true,
-            Self::RemovedListener(..) | Self::Pool(_) | Self::Token(..) | Self::GossipKeys(..) => {
-                false
-            }
+            Self::RemovedListener(..) | Self::Pool(_) | Self::Token(..) => false,
         }
     }
 
@@ -162,7 +143,7 @@ impl FileOwner {
                     read.is_ok_and(|addresses| addresses == *access_list.lists().get(*which))
                 });
             }
-            Self::List(..) | Self::Pool(_) | Self::Token(..) | Self::GossipKeys(..) => {}
+            Self::List(..) | Self::Pool(_) | Self::Token(..) => {}
         }
     }
 
@@ -175,7 +156,6 @@ impl FileOwner {
             Self::List(_, which, path) => check_list(whose, state, *which, path),
             Self::Pool(outbound) => (check_pool(whose, state, outbound), None),
             Self::Token(_, in_force) => check_token(whose, state, in_force),
-            Self::GossipKeys(cluster, path) => (check_keys(whose, state, cluster, path), None),
         }
     }
 
@@ -230,7 +210,7 @@ impl FileOwner {
             Self::List(access_list, which, _) => {
                 access_list.set_refused(*which, mistakes > 0).into()
             }
-            Self::RemovedListener(..) | Self::Pool(_) | Self::Token(..) | Self::GossipKeys(..) => 0,
+            Self::RemovedListener(..) | Self::Pool(_) | Self::Token(..) => 0,
         }
     }
 
@@ -377,23 +357,6 @@ pub(super) fn withdrawn_tokens(admin: &AdminSettings) -> impl Iterator<Item = &'
     let withdrawn =
         tokens.filter(|(_, token)| token.as_ref().is_some_and(AdminToken::is_withdrawn));
     withdrawn.map(|(key, _)| key)
-}
-
-/// The file is read at once, because the next step of a key change may follow within moments. A
-/// part of it is invalid or lacks some keys, and the rest is read at the next check.
-fn check_keys(whose: &str, state: FileState, cluster: &Cluster, path: &Path) -> FileState {
-    if tidegate_runtime::files::is_stream(path) {
-        return state;
-    }
-    let read = || {
-        let content = System.read(path).map_err(|error| format!("cannot read it: {error}"))?;
-        let text = encoding::text(&content).map_err(|wrong| format!("it is {wrong}"))?;
-        let keys: Vec<_> = key_lines(&text).map(|(_, key)| Secret::new(key.to_owned())).collect();
-        cluster.set_keys(&keys).map_err(|error| Chain(&error).to_string())
-    };
-    state.check(whose, vec![path.to_owned()], Duration::default, |_| {
-        Vec::from_iter(read().err().map(|why| format!("{}: {why}", path.display())))
-    })
 }
 
 fn replace_token(whose: &str, admin: &SharedSettings, field: TokenField, secret: Secret) {

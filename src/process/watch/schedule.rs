@@ -15,10 +15,8 @@ use crate::running::pool_set::PoolSet;
 use crate::running::watched_files::{ANSWER_TIME, FileFault, FileWatchLink};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::path::PathBuf;
 use std::time::Duration;
 use tidegate_api::member_reply::FilesReply;
-use tidegate_gossip::Cluster;
 use tidegate_runtime::timers::sleep_about;
 use tokio::sync::oneshot;
 use tokio::task::{self, JoinError, JoinSet};
@@ -61,14 +59,6 @@ pub(crate) struct FileWatch {
     commands: Vec<WaitingCommand>,
     /// Only address lists are checked.
     is_reloading: bool,
-    role: Role,
-}
-
-/// Decides which files are watched.
-enum Role {
-    Serving,
-    /// With the owner of the gossip keys, if the process is a member.
-    OldProcess(Option<FileOwner>),
 }
 
 /// A command that waits until the files of some owners are in force as they were `since`.
@@ -151,18 +141,9 @@ impl FileWatch {
             link,
             commands: Vec::new(),
             is_reloading: false,
-            role: Role::Serving,
         };
         watch.show_withdrawn_tokens();
         watch
-    }
-
-    /// From now on, watches the file of the gossip `keys`, and of the others only those that concern
-    /// open connections. An operator may have deleted the rest. The next check is at once.
-    pub(crate) fn watch_as_old_process(&mut self, keys: Option<(Cluster, PathBuf)>) {
-        let keys = keys.map(|(cluster, path)| FileOwner::GossipKeys(cluster, path));
-        self.role = Role::OldProcess(keys);
-        self.poll_at = Instant::now();
     }
 
     /// Call this after a reload. The results of running checks are dropped, because they are for
@@ -255,13 +236,7 @@ impl FileWatch {
     }
 
     fn owners(&self) -> FileOwners {
-        let mut all =
-            FileOwner::all(&self.listeners, &self.pools.load().current, &self.admin.load());
-        if let Role::OldProcess(keys) = &self.role {
-            all.retain(|_, owner| owner.concerns_old_process());
-            all.extend(keys.clone().map(|keys| ("cluster.keys_file".to_owned(), keys)));
-        }
-        all
+        FileOwner::all(&self.listeners, &self.pools.load().current, &self.admin.load())
     }
 
     /// `is_poll`: also for the files of which no change is known, and for which no command waits.

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_relay::listener::{ConnectionLimit, MemoryMax};
+use tidegate_relay::relay::records::Keepers;
 use tidegate_runtime::timers::sleep_about;
 use tidegate_tier::sockets::memory::MemoryUse;
 
@@ -42,6 +43,8 @@ const RESUME_BELOW: f64 = 0.95;
 
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
+    /// The old processes, whose memory belongs to the instance.
+    pub(crate) keepers: Keepers,
     used: AtomicU64,
     /// 0: no limit.
     max: AtomicU64,
@@ -129,7 +132,11 @@ impl Memory {
             // Without a cgroup, operators have chosen their sizes for the process alone.
             let has_sockets =
                 source.cgroup.is_some() || matches!(configured, MemoryMax::Percent(_));
-            source.used(if has_sockets { connection_limit.taken() as u64 } else { 0 }, &read)
+            let own = source
+                .used(if has_sockets { connection_limit.taken() as u64 } else { 0 }, &read)?;
+            // A cgroup includes the old processes, unless they have limits of their own.
+            let keepers = self.keepers.all().into_iter().filter(|_| source.cgroup.is_none());
+            Some(own + keepers.map(|keeper| keeper.resident_bytes).sum::<u64>())
         });
         let is_unreadable = is_configured && used.is_none();
         self.log_obstacle(is_unreadable.then_some(MemoryObstacle::Unreadable).or(replacement));

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tidegate_brokers::pool::Pool;
 use tidegate_tier::health::peer_reports::PeerReports;
 use tidegate_tier::health::probe_sharing::ProberSet;
-use tidegate_tier::members::old_processes::is_old_process;
 use tidegate_tier::orders::named::DrainMover;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -38,8 +37,7 @@ pub(crate) async fn apply(
         let (has_named, may_move) = (ordered.has_named(pool.name()), Instant::now() >= moves_from);
         let events = {
             let aliases = aliases.borrow_and_update();
-            // An old process may know the brokers' names from a former configuration.
-            if may_move && !is_old_process(&now.own_id) {
+            if may_move {
                 let entries = mover.moves(&ordered, &known, &aliases, tier.orders.wall_ms());
                 if !entries.is_empty()
                     && let Err(error) = tier.orders.write(&entries)

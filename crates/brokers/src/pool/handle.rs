@@ -10,9 +10,7 @@ use super::report::{self, EndpointReport};
 use super::source_limiter::SourceLimiter;
 use super::sources::{Lease, PortsUsedUp, SourceAddresses};
 use super::turns::Turns;
-use super::{
-    ClientIdConflicts, ClientLine, Fallback, PickContext, PickReason, Settings, Slot, Zones,
-};
+use super::{ClientIdConflicts, ClientLine, Fallback, Settings, Zones};
 use crate::api_checks::ApiChecks;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -366,20 +364,6 @@ impl Pool {
     /// The published snapshot.
     pub fn snapshot(&self) -> watch::Receiver<Arc<PoolSnapshot>> {
         self.snapshot.clone()
-    }
-
-    /// Counts a connection that another process opened to `endpoint`. `None`: the pool does not
-    /// have that endpoint.
-    pub fn adopt(
-        self: &Arc<Self>,
-        endpoint: EndpointId,
-        why: PickReason,
-        pick_context: PickContext,
-    ) -> Option<Slot> {
-        let key = self.picker.lock().adopt(endpoint)?;
-        self.service.lock().record_adopted();
-        self.changed.notify_one();
-        Some(Slot::adopted(Arc::clone(self), key, why, pick_context))
     }
 
     /// Applies the other members' reports. Returns whether their next reports should be read at

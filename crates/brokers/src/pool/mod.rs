@@ -9,9 +9,10 @@
 //! Reading order: `settings`, `handle`, `picking`, `slot`, `judging`, `claims` and `turns` (one
 //! connection), `actor`, `intake` and `source_limiter` (limits), `outage`, `line` and `fallback`
 //! (outages), `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`,
-//! `collector`.
+//! `collector`, `adoption` (upgrades).
 
 mod actor;
+mod adoption;
 mod claims;
 pub mod client_id_conflicts;
 mod collector;

@@ -3,11 +3,10 @@
 use super::late_answers::LateAnswer;
 use super::sources::{self, Lease};
 use super::{PickReason, PickRequest, Pool};
-use std::os::fd::AsFd;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_runtime::clock::now;
-use tidegate_runtime::local_ports;
 use tidegate_tier::balance::{Pick, PickContext, SlotKey};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::joining::failover::Destination;
@@ -62,11 +61,6 @@ impl Slot {
         self.pool.picker.lock().endpoint(self.key)
     }
 
-    /// Whether the endpoint has reached `max_connections` over the tier.
-    pub fn is_endpoint_full(&self) -> bool {
-        self.pool.picker.lock().is_full(self.key)
-    }
-
     /// Why this endpoint was picked.
     pub const fn why(&self) -> PickReason {
         self.why
@@ -104,12 +98,11 @@ impl Slot {
         self.source = lease.keep();
     }
 
-    /// Counts the port of an adopted connection for its source address. `socket` is the one to the
-    /// broker.
+    /// Counts the port of an adopted connection for the address that it has towards its broker.
     #[must_use]
-    pub fn with_port_of(mut self, socket: &impl AsFd) -> Self {
-        if let Some(local) = local_ports::local_end(socket) {
-            self.source = self.pool.sources.adopt(self.endpoint(), local.ip().to_canonical());
+    pub fn with_source(mut self, source: Option<IpAddr>) -> Self {
+        if let Some(source) = source {
+            self.source = self.pool.sources.adopt(self.endpoint(), source.to_canonical());
         }
         self
     }

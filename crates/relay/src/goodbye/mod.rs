@@ -24,12 +24,13 @@ mod transport;
 pub(crate) mod waiting_room;
 
 pub use broker_socket::LostMessages;
-pub use holds::{HeldConnection, HoldTicket, Holds, WillCollector};
+pub use holds::{HeldConnection, HoldMirror, HoldTicket, Holds, WillCollector};
 pub(crate) use parting::PartingConnection;
 pub use parting::Partings;
 pub(crate) use returns::ListedConnection;
 pub use returns::{
-    LinkSocket, Membership, PendingRelease, RELEASE_TIMEOUT, Returns, SuccessorLink, is_just_lost,
+    HoldNews, LinkSocket, Membership, PendingRelease, RELEASE_TIMEOUT, Returns, SuccessorLink,
+    is_just_lost,
 };
 pub use settings::{HoldException, Settings};
 pub use tidegate_tier::wills::sessions::SessionsAway;

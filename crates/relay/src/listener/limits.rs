@@ -6,6 +6,7 @@ use super::connection_limit::{ConnectionLimit, ConnectionPermit};
 use super::settings::Settings;
 use super::source::{NameClaim, SourcePermit, SourcePolicy};
 use crate::goodbye::BoxedPermit;
+use crate::relay::records::RecordLimits;
 use crate::relay::{self, Admission, CountedSource, NameLimitExceeded};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
@@ -108,7 +109,7 @@ impl ListenerLimits {
 
     /// Counts a connection that was admitted before, whatever the limits are now. `counts_for`: its
     /// sources at that time.
-    pub(super) fn readmit(
+    pub(crate) fn readmit(
         self: &Arc<Self>,
         client: IpAddr,
         counts_for: &[CountedSource],
@@ -161,6 +162,12 @@ impl ListenerLimits {
             admitted.count(client)?;
         }
         Ok(admitted)
+    }
+}
+
+impl RecordLimits for ListenerLimits {
+    fn count(self: Arc<Self>, client: IpAddr, sources: &[CountedSource]) -> Box<dyn Send> {
+        Box::new(self.readmit(client, sources))
     }
 }
 

@@ -33,4 +33,4 @@ pub use limits::{AdmittedConnection, ListenerLimits};
 pub use settings::{Allowance, LimitSettings, ListenerProtocol, MemoryMax, Settings, SourceLimits};
 pub use socket::share_port;
 pub use socket::{BindError, bind_all, listen};
-pub use worker::{WorkerSlot, Workers};
+pub use worker::Workers;

@@ -3,9 +3,9 @@
 
 use super::accept::AcceptLoop;
 use super::dispatch::{self, Contexts, Dispatcher, Inboxes};
-use super::limits::ListenerLimits;
+use super::limits::{AdmittedConnection, ListenerLimits};
 use crate::relay::{
-    AdoptedConnection, ConnectionRegistry, EventLoop, MigratedConnection, WorkerClock,
+    AdoptedConnection, EventLoop, MigratedConnection, WorkerClock, WorkerInbox, WorkerSlot,
 };
 use futures_util::future::join_all;
 use std::io;
@@ -14,15 +14,6 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use tidegate_tier::sockets::memory::{BufferHolder, MemoryUse, holders_to_close};
 use tokio_util::sync::CancellationToken;
-
-/// The shared state of one worker.
-#[derive(Clone, Debug)]
-pub struct WorkerSlot {
-    /// The worker's connections.
-    pub registry: Arc<ConnectionRegistry>,
-    /// The worker's clock.
-    pub clock: WorkerClock,
-}
 
 /// A handle to all workers.
 #[derive(Clone, Debug)]
@@ -99,6 +90,11 @@ impl Workers {
         }
         join_all(inboxes.zip(by_worker).map(|(inbox, chosen)| inbox.shed(chosen))).await;
         count
+    }
+
+    /// The queue of each worker.
+    pub fn inboxes(&self) -> Vec<Arc<WorkerInbox<AdmittedConnection>>> {
+        (0..self.inboxes.len()).map(|worker| Arc::clone(self.inboxes.of(worker))).collect()
     }
 
     /// Moves a migrated connection to the worker with the fewest connections. No limit applies to

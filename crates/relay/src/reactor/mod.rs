@@ -17,6 +17,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_tier::storm::HelloQueue;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
 /// Events per turn. Further ones wait for the next turn.
@@ -134,6 +136,24 @@ impl Reactor {
     pub(crate) fn queue_wakeup(&self) {
         // Fails only after 2^64 wake-ups.
         let _written = rustix::io::write(&self.wakeup_fd, &1_u64.to_ne_bytes());
+    }
+
+    /// Takes the place of an event loop on a thread of tokio, for connections without sockets.
+    /// Only returns an error.
+    pub(crate) async fn follow_wakeups(&self, mut on_woken: impl FnMut(u32)) -> io::Result<()> {
+        #[expect(deprecated, reason = "its successor is unsafe, and this descriptor outlives it")]
+        let wakeup = AsyncFd::with_interest(self.wakeup_fd.as_fd(), Interest::READABLE)?;
+        let mut keys = Vec::new();
+        loop {
+            let now = Instant::now();
+            if self.park(now, now + Duration::from_secs(1)).is_zero() {
+                tokio::task::yield_now().await;
+            } else {
+                wakeup.readable().await?.clear_ready();
+            }
+            self.unpark(&mut keys);
+            keys.drain(..).for_each(&mut on_woken);
+        }
     }
 
     fn has_due_timer(&self, now: Instant) -> bool {

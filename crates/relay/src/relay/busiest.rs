@@ -10,7 +10,7 @@
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
-use strum::IntoStaticStr;
+use strum::{IntoStaticStr, VariantArray};
 use tidegate_api::client_query::{ID_BYTES, NAME_BYTES, beginning};
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_wire::network::Network;
@@ -35,7 +35,7 @@ const ROWS_MAX: usize = 128;
 pub(super) const PIECES: usize = 32;
 
 /// What identifies a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum BusiestKind {
     /// The client's client id.

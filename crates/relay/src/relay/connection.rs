@@ -70,9 +70,6 @@ pub(super) struct Connection {
     was_checked: AtomicBool,
     /// At the last [`CHECK`], data had waited for the client for a long time.
     pub(super) is_stalled: AtomicBool,
-    /// The number of jobs of this process that will close the connection. With any, it does not
-    /// move to another process.
-    pins: AtomicU8,
     pub(super) host: HostWatch,
     /// The worker's tick at which bytes were last forwarded.
     active_at: AtomicU32,
@@ -102,7 +99,6 @@ impl Connection {
             requests: AtomicU8::new(0),
             was_checked: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
-            pins: AtomicU8::new(0),
             host: HostWatch::default(),
             active_at: AtomicU32::new(clock.now()),
             client_active_at: AtomicU32::new(clock.now()),
@@ -180,27 +176,9 @@ impl Connection {
         self.requests.fetch_and(!CHECK, Relaxed) & CHECK != 0
     }
 
-    /// Requests a move to another process as soon as possible. `false`: it has to stay.
-    pub(super) fn request_migration(&self) -> bool {
-        let may_migrate = !self.is_pinned();
-        if may_migrate {
-            self.request(MIGRATE);
-        }
-        may_migrate
-    }
-
-    /// Keeps the connection in this process until [`Self::unpin`]. `false`: it has too many pins to
-    /// count this one.
-    pub(super) fn pin(&self) -> bool {
-        self.pins.fetch_update(Relaxed, Relaxed, |pins| pins.checked_add(1)).is_ok()
-    }
-
-    pub(super) fn unpin(&self) {
-        self.pins.fetch_sub(1, Relaxed);
-    }
-
-    fn is_pinned(&self) -> bool {
-        self.pins.load(Relaxed) > 0
+    /// Requests a move to another process as soon as possible.
+    pub(super) fn request_migration(&self) {
+        self.request(MIGRATE);
     }
 
     /// Whether a move to another process was requested. Unlike [`Self::should_migrate`], this takes
@@ -260,8 +238,8 @@ impl Connection {
     /// Whether the connection is to move to another process. One that is being drained may still
     /// move until the last moment; with any other order to close it stays.
     pub(super) fn should_migrate(&self) -> bool {
-        let is_requested = self.is_migration_requested() && !self.is_pinned();
-        is_requested && self.order().is_none_or(|reason| reason == CloseReason::Drained)
+        self.is_migration_requested()
+            && self.order().is_none_or(|reason| reason == CloseReason::Drained)
     }
 
     /// Withdraws the request to move: the connection cannot, or the other process takes no more.
@@ -272,6 +250,11 @@ impl Connection {
     /// Records that bytes were forwarded.
     pub(super) fn mark_active(&self, clock: &WorkerClock) {
         self.active_at.store(clock.now(), Relaxed);
+    }
+
+    /// For a record: its connection has last forwarded bytes at this tick.
+    pub(super) fn set_active_at(&self, tick: u32) {
+        self.active_at.store(tick, Relaxed);
     }
 
     pub(super) fn active_at(&self) -> u32 {

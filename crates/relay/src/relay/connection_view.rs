@@ -32,7 +32,6 @@ pub struct CloseRecord {
 #[derive(Debug)]
 pub struct ChosenConnection {
     pub(super) connection: Arc<Connection>,
-    is_pinned: bool,
 }
 
 impl ChosenConnection {
@@ -81,19 +80,11 @@ impl ChosenConnection {
     }
 }
 
-impl Drop for ChosenConnection {
-    fn drop(&mut self) {
-        if self.is_pinned {
-            self.connection.unpin();
-        }
-    }
-}
-
 /// A connection while it is being inspected. Its worker waits if it changes state meanwhile, so
 /// copy only what you need.
 #[derive(Debug)]
 pub struct ConnectionView<'a> {
-    connection: &'a Arc<Connection>,
+    pub(super) connection: &'a Arc<Connection>,
     details: &'a Details,
     ending: Option<&'a CloseRecord>,
     now: Instant,
@@ -128,16 +119,7 @@ impl ViewTime {
 impl ConnectionView<'_> {
     /// Remembers the connection for [`super::ConnectionRegistry::close_chosen`].
     pub fn choose(&self) -> ChosenConnection {
-        ChosenConnection { connection: Arc::clone(self.connection), is_pinned: false }
-    }
-
-    /// Like [`Self::choose`], and the connection does not move to another process until the result
-    /// is dropped.
-    pub fn pin(&self) -> ChosenConnection {
-        ChosenConnection {
-            connection: Arc::clone(self.connection),
-            is_pinned: self.connection.pin(),
-        }
+        ChosenConnection { connection: Arc::clone(self.connection) }
     }
 
     /// Has the connection's worker find out whether the broker's host has been silent for `grace`.
@@ -169,11 +151,6 @@ impl ConnectionView<'_> {
     /// Whether the connection has an order to close.
     pub fn is_closing(&self) -> bool {
         self.connection.has_close_order()
-    }
-
-    /// Whether the connection is to move to another process.
-    pub fn is_moving(&self) -> bool {
-        self.connection.is_migration_requested()
     }
 
     /// When the connection was accepted.

@@ -126,13 +126,23 @@ impl ListenerContext {
         let near = [by_rule, by_name, Some(self)];
         let near = near.into_iter().flatten().flat_map(Self::with_fallbacks);
         let all = near.chain(self.rules.iter().map(|(_, context)| context));
-        let mut same = all.filter(|context| {
+        let same = all.filter(|context| {
             context.origin.pool == state.pool && context.origin.instead_of == state.instead_of
         });
-        Arc::clone(same.next().unwrap_or(self))
+        // A client stays with the rule that has chosen its pool, as it does in a reload.
+        let has_rule = |context: &&Arc<Self>| context.origin.rule == state.rule;
+        Arc::clone(same.clone().find(has_rule).or_else(|| same.clone().next()).unwrap_or(self))
     }
 
-    fn with_fallbacks(self: &Arc<Self>) -> impl Iterator<Item = &Arc<Self>> {
+    /// The context of the records with this origin, if this one is that of the listener that goes
+    /// on in their listener's place. A record forwards nothing, so it needs no routes.
+    #[must_use]
+    pub fn for_records(&self, origin: ConnectionOrigin) -> Self {
+        let plain = self.without_rules.as_deref().unwrap_or(self);
+        Self { origin: Arc::new(origin), fallback: None, by_zone: None, ..plain.clone() }
+    }
+
+    fn with_fallbacks(self: &Arc<Self>) -> impl Iterator<Item = &Arc<Self>> + Clone {
         std::iter::successors(Some(self), |context| context.fallback.as_ref())
     }
 }

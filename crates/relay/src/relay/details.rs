@@ -23,7 +23,7 @@ use tidegate_wire::mqtt::{Connack, Connect, Will};
 use tidegate_wire::websocket::CloseCode;
 
 /// The listener and the pool of a connection, and how that pool was selected.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ConnectionOrigin {
     /// The listener's name.
     pub listener: String,
@@ -33,6 +33,8 @@ pub struct ConnectionOrigin {
     pub rule: Option<String>,
     /// The client's original pool, if this one serves it as a fallback.
     pub instead_of: Option<String>,
+    /// For a record: the number of the old process that has the connection.
+    pub keeper: Option<u32>,
 }
 
 /// What is learned about a connection over time. Locked when the connection changes state, never
@@ -116,12 +118,15 @@ pub(super) struct WillRecord {
     /// The connection has ended, and that of its broker is held.
     #[serde(skip)]
     pub(super) is_held: bool,
+    /// In an old process: for how long its instance has decided to hold the will, in milliseconds.
+    #[serde(skip)]
+    pub(super) ordered_hold_ms: Option<u32>,
 }
 
 /// Where a client's will would be published.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct WillTopic {
-    key: WillKey,
+    pub(super) key: WillKey,
     /// The topic, truncated like a client id. It is kept because a reload may add exceptions for
     /// it.
     pub(super) text: Box<str>,
@@ -357,6 +362,7 @@ impl Details {
             is_known: false,
             may_have_subscribed: false,
             is_held: false,
+            ordered_hold_ms: None,
         }));
     }
 

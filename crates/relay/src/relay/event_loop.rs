@@ -9,6 +9,7 @@ use super::admission::Admission;
 use super::forward::Relay;
 use super::inbox::{self, AcceptedConnection, Work, WorkerInbox};
 use super::keepalive_pacer::KeepalivePacer;
+use super::keeper::KeeperReport;
 use super::memory_pressure::HoldingConnection;
 use super::session::Session;
 use super::ticker::Ticker;
@@ -180,6 +181,18 @@ impl<P: Admission + 'static> EventLoop<P> {
                     self.poll(connection.waker.key);
                 }
                 let _gone = reply.send(());
+            }
+            Work::Report(keys, reply) => {
+                let sessions = self.sessions.iter().take(keys.end).skip(keys.start);
+                sessions.flatten().for_each(|session| session.report());
+                let _gone = reply.send(keys.end < self.sessions.len());
+            }
+            Work::Chain(connection) => {
+                let relay = self.session(connection.waker.key).and_then(Session::relay);
+                if let Some(relay) = relay.filter(|one| Arc::ptr_eq(one.connection(), &connection))
+                {
+                    self.inbox.registry().report(|| KeeperReport::Chain(connection, relay.chain()));
+                }
             }
         }
     }

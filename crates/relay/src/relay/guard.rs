@@ -11,6 +11,8 @@ use super::details::ConnectionOrigin;
 use super::end::{ConnectionEnd, ProxyHeaderTimeout, panicked};
 use super::identity::NameField;
 use super::idle::{IdleTimeouts, NO_TIMEOUT, ZERO_TIMEOUT};
+use super::keeper::KeeperReport;
+use super::keeper::messages::{ClientRecord, RecordChange, RecordEnd};
 use super::migration::{ConnectionState, FramedSides, MigratedConnection};
 use super::name_bans::NameIsBanned;
 use super::position::{DisconnectHint, RelayPosition};
@@ -42,7 +44,7 @@ pub(super) struct ConnectionGuard {
     /// The client has sent something besides the TLS handshake.
     has_sent: bool,
     /// The connection has moved to another process, so this is no end.
-    has_migrated: bool,
+    pub(super) has_migrated: bool,
 }
 
 /// How far the set-up of a connection has come.
@@ -84,16 +86,17 @@ impl ConnectionGuard {
         let mut guard = Self::open(context, state.client, accepted);
         guard.release_rules();
         let connection = &guard.connection;
-        if connection.origin().pool != state.pool {
+        let origin = connection.origin();
+        if origin.pool != state.pool || state.rule.is_some() && origin.rule != state.rule {
             connection.set_origin(&Arc::new(ConnectionOrigin {
                 listener: state.listener.clone(),
                 pool: state.pool.clone(),
-                rule: None,
+                rule: state.rule.clone(),
                 instead_of: state.instead_of.clone(),
+                keeper: None,
             }));
         }
         connection.restore_details(&state.details);
-        let class = state.details.class();
         if guard.context.pool.name() == state.pool {
             guard.count_by_zone();
         }
@@ -102,21 +105,54 @@ impl ConnectionGuard {
         connection.mark_client_active(guard.context.clock.now().wrapping_sub(quiet_ticks));
         connection.from_client.add(state.bytes.0);
         connection.to_client.add(state.bytes.1);
-        guard.context.tallies.joined.add(1);
-        if let Some(by_rule) = &guard.context.by_rule {
-            by_rule.joined.add(1);
-        }
-        if let Some(class) = class {
-            guard.context.tallies.clients[class.index()].add(1);
-        }
-        guard.context.pool.source_limiter().enter();
-        guard.stage = SetupStage::Joined;
+        guard.count_as_joined();
         guard.has_sent = true;
         // The other process may not enforce the ban, and the search for it here may be over.
         if guard.name_ban().is_some() {
             guard.connection.order_close(CloseReason::Banned);
         }
         guard
+    }
+
+    /// Stands for a connection of an old process.
+    pub(super) fn of_record(context: Arc<ListenerContext>, record: &ClientRecord) -> Self {
+        let mut guard = Self::open(context, record.peer, record.accepted.instant());
+        record.restore(&guard.connection, &guard.context.clock);
+        guard.has_sent = true;
+        if record.is_joined {
+            guard.count_as_joined();
+        }
+        guard
+    }
+
+    /// For a record: its connection has ended, and is counted and logged on drop.
+    pub(super) fn end_as_reported(&mut self, record: &ClientRecord, end: RecordEnd) {
+        record.restore(&self.connection, &self.context.clock);
+        self.has_sent = !end.was_silent;
+        self.end = Some(ConnectionEnd { reason: end.reason(), cause: end.cause.map(Into::into) });
+    }
+
+    /// What the instance needs to know about the connection.
+    pub(super) fn record(&self) -> ClientRecord {
+        let is_joined = self.stage == SetupStage::Joined;
+        ClientRecord { is_joined, ..ClientRecord::of(&self.connection, &self.context.clock) }
+    }
+
+    /// In an old process, tells its instance.
+    pub(super) fn report(&self, change: RecordChange) -> bool {
+        self.context.registry.report(|| KeeperReport::Changed(Arc::clone(&self.connection), change))
+    }
+
+    fn count_as_joined(&mut self) {
+        self.stage = SetupStage::Joined;
+        self.context.pool.source_limiter().enter();
+        self.context.tallies.joined.add(1);
+        if let Some(by_rule) = &self.context.by_rule {
+            by_rule.joined.add(1);
+        }
+        if let Some(class) = self.connection.details().class() {
+            self.context.tallies.clients[class.index()].add(1);
+        }
     }
 
     /// The ban of one of the names that the client has shown so far.
@@ -150,6 +186,7 @@ impl ConnectionGuard {
             listener: connection.origin().listener.clone(),
             pool: connection.origin().pool.clone(),
             instead_of: connection.origin().instead_of.clone(),
+            rule: connection.origin().rule.clone(),
             client: details.client(connection.peer),
             counts_for: Vec::new(),
             age: now.saturating_duration_since(connection.accepted),
@@ -170,7 +207,7 @@ impl ConnectionGuard {
 
     /// Sends the connection to another process. Returns it if the queue is full or closed.
     pub(super) fn migrate(&mut self, migrated: MigratedConnection) -> Option<MigratedConnection> {
-        let back = match self.context.registry.migrate(migrated) {
+        let mut back = match self.context.registry.migrate(migrated) {
             None => None,
             Some(TrySendError::Full(migrated)) => Some(migrated),
             Some(TrySendError::Closed(migrated)) => {
@@ -179,6 +216,9 @@ impl ConnectionGuard {
             }
         };
         self.has_migrated = back.is_none();
+        if let Some(counted) = back.as_mut().and_then(|back| back.counted.as_mut()) {
+            counted.connection = None;
+        }
         back
     }
 
@@ -210,23 +250,22 @@ impl ConnectionGuard {
     }
 
     pub(super) fn record_join(&mut self) {
-        self.stage = SetupStage::Joined;
         self.release_rules();
         self.count_by_zone();
-        let pool = &self.context.pool;
-        pool.source_limiter().enter();
+        self.count_as_joined();
+        if !self.context.registry.is_kept() {
+            self.announce_join();
+        }
+    }
+
+    /// Counts and logs a new client.
+    pub(super) fn announce_join(&self) {
         if self.context.abuse_tracker.is_on() {
             let client = self.connection.details().client(self.connection.peer);
-            let abuse_tracker = &self.context.abuse_tracker;
-            abuse_tracker.record_success(client.ip(), pool.name());
+            self.context.abuse_tracker.record_success(client.ip(), self.context.pool.name());
         }
-        self.context.tallies.joined.add(1);
         if let Some(by_rule) = &self.context.by_rule {
-            by_rule.joined.add(1);
             by_rule.connects.add(1);
-        }
-        if let Some(class) = self.connection.details().class() {
-            self.context.tallies.clients[class.index()].add(1);
         }
         if self.context.access == AccessLog::Joins {
             access_log::joined(&self.connection);
@@ -350,12 +389,15 @@ impl ConnectionGuard {
     pub(super) fn serve_recheck(&self, client: Option<&TlsState>) {
         self.connection.serve_recheck(|| {
             let tls = self.context.tls.as_ref().zip(client);
-            tls.is_some_and(|(store, tls)| store.closes(tls))
+            tls.is_some_and(|(store, tls)| store.closes(tls.certificates()))
         });
     }
 
     /// The broker closed first: perhaps another client has connected with the same client id.
     pub(super) fn closed_by_broker(&self) {
+        if self.report(RecordChange::ClosedByBroker) {
+            return;
+        }
         let details = self.connection.details();
         let closed = ClosedConnection {
             client: details.client(self.connection.peer),
@@ -492,6 +534,14 @@ impl Drop for ConnectionGuard {
             Some(reason) => reason.into(),
             None => CloseReason::Shutdown.into(),
         });
+        let is_reported = context.registry.report(|| {
+            let end = RecordEnd::of(&end, self.was_silent(&end));
+            KeeperReport::Ended(Arc::clone(&self.connection), Box::new((self.record(), end)))
+        });
+        if is_reported {
+            context.registry.leave(key, &mut self.charge, None);
+            return;
+        }
         let is_name_banned = self.attribute_to_name_ban(&mut end);
         // Probes of balancers would push all others out of the list of ended connections.
         let should_record = end.reason != CloseReason::HealthCheck && !self.was_silent(&end);

@@ -33,6 +33,16 @@ impl HostWatch {
         self.grace_s.store(u16::try_from(seconds).unwrap_or(u16::MAX).min(!SILENT), Relaxed);
     }
 
+    /// The grace, while the host is asked.
+    pub(super) fn grace_s(&self) -> u16 {
+        self.grace_s.load(Relaxed)
+    }
+
+    /// For a record: what its old process has found.
+    pub(super) fn set_silent(&self, is_silent: bool) {
+        self.probing.store(if is_silent { SILENT } else { 0 }, Relaxed);
+    }
+
     pub(super) fn is_asked(&self) -> bool {
         self.grace_s.load(Relaxed) > 0
     }

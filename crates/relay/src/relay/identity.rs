@@ -6,7 +6,7 @@ use tidegate_tier::rules::{NameDoubt, NameDoubts};
 /// User name, and names from TLS and the WebSocket upgrade. Most clients have one or none, so all
 /// share one allocation. The few that have [`NameDoubts`] keep them among the names, as a number.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
-pub(super) struct ClientNames(Option<Box<str>>);
+pub(super) struct ClientNames(pub(super) Option<Box<str>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NameField {

@@ -1,6 +1,7 @@
 //! New work for an event loop, from its own thread or another: accepted connections, migrated ones,
 //! tasks, and requests to free memory.
 
+use super::connection::Connection;
 use super::context::ListenerContext;
 use super::memory_pressure::HoldingConnection;
 use super::migration::MigratedConnection;
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;
 use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -52,6 +54,10 @@ pub(super) enum Work<P> {
     Run(MakeTask),
     FindHolders(oneshot::Sender<Vec<BufferHolder<HoldingConnection>>>),
     Shed(Vec<HoldingConnection>, oneshot::Sender<()>),
+    /// Report the connections with these keys. The reply is whether there are higher ones.
+    Report(Range<usize>, oneshot::Sender<bool>),
+    /// Report the chain of this connection.
+    Chain(Arc<Connection>),
 }
 
 /// The queue of new work for one worker.
@@ -123,7 +129,7 @@ impl<P> WorkerInbox<P> {
         }
     }
 
-    fn push(&self, work: Work<P>) {
+    pub(super) fn push(&self, work: Work<P>) {
         let mut waiting = self.waiting.lock();
         waiting.push_back(work);
         self.count.store(waiting.len(), Relaxed);

@@ -6,7 +6,8 @@
 //! its end; `connection` and `details` are what other threads see, `registry` lists those of a
 //! worker, `migration` moves one to another process. `idle`, `buffered` and `position` have what
 //! these share with `forward`: idle timeouts, the limit on buffered bytes, and the position within
-//! packets.
+//! packets. After an upgrade, `keeping` reports the connections that stay in the old process, in the
+//! messages of `keeper`, and `records` stands for them in the new one.
 //!
 //! Invariants: a connection is one state machine. While idle it holds nothing but its struct. Every
 //! end has one [`CloseReason`](tidegate_runtime::close_reason::CloseReason), counted and logged in
@@ -30,12 +31,16 @@ mod host_watch;
 mod identity;
 mod idle;
 mod inbox;
+mod inherited;
 mod keepalive_pacer;
+pub mod keeper;
+pub mod keeping;
 mod kernel;
 mod memory_pressure;
 mod migration;
 mod name_bans;
 mod position;
+pub mod records;
 pub mod refusals;
 mod registry;
 mod session;
@@ -45,6 +50,7 @@ mod socket;
 pub mod socketless;
 mod ticker;
 mod worker_clock;
+mod worker_slot;
 
 pub use abuse_tracker::AbuseTracker;
 pub use admission::{Admission, CountedSource, NameLimitExceeded};
@@ -63,7 +69,7 @@ pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, Work
 pub use kernel::bound_unsent;
 pub use kernel::keepalive::{disable_keep_alive, keep_alive};
 pub use memory_pressure::{HoldingConnection, MemoryPressure};
-pub use migration::{ConnectionState, MigratedConnection, MovedConnection, Sockets};
+pub use migration::{ConnectionState, MigratedConnection, Sockets};
 pub use name_bans::WorkerNameBans;
 pub use position::POSITION_LAYOUT;
 pub use registry::{ConnectionRegistry, MigrationSink};
@@ -71,3 +77,4 @@ pub use settings::{
     AccessLog, ForwardedSettings, IdleRule, MqttRules, Settings, WebSocketSettings, WithoutBroker,
 };
 pub use worker_clock::WorkerClock;
+pub use worker_slot::WorkerSlot;

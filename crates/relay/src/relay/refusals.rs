@@ -11,7 +11,7 @@ use tidegate_tier::admission::source_table::SourceTable;
 use tidegate_tier::admission::{Prefixes, SourceKey};
 use tidegate_wire::network::Network;
 
-const RETENTION: Duration = Duration::from_secs(600);
+pub(super) const RETENTION: Duration = Duration::from_secs(600);
 
 /// Rows of eight sources over all workers: 3 MiB at most.
 const ROWS_TOTAL: usize = 8192;
@@ -23,7 +23,7 @@ const ROWS_MIN: usize = 128;
 const ROWS_MAX: usize = 2048;
 
 /// A household has a whole IPv6 /64.
-const SOURCE: Prefixes = Prefixes { v4: 32, v6: 64 };
+pub(super) const SOURCE: Prefixes = Prefixes { v4: 32, v6: 64 };
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Record {

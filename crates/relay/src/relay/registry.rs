@@ -5,10 +5,12 @@ use super::connection::Connection;
 use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView, ViewTime};
 use super::details::ConnectionOrigin;
 use super::idle::{self, IdleWatch, NO_TIMEOUT};
+use super::inherited::InheritedAttempts;
 use super::keepalive_pacer::KeepalivePacer;
+use super::keeper::KeeperReport;
 use super::kernel::info::KernelSupport;
 use super::memory_pressure::WorkerPressure;
-use super::migration::{MigratedConnection, MigrationGuard};
+use super::migration::MigratedConnection;
 use super::name_bans::WorkerNameBans;
 use super::ticker::NEVER;
 use super::worker_clock::WorkerClock;
@@ -18,10 +20,11 @@ use crate::relay::busiest::{self, BusiestClients, ConnectStats, EndedConnection,
 use crate::relay::refusals::{RefusalSummary, RefusalTable};
 use parking_lot::Mutex;
 use slab::Slab;
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tidegate_runtime::close_reason::CloseReason;
 use tidegate_runtime::priority::{CONTROL_THREAD, give_way};
@@ -35,7 +38,7 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub struct ConnectionRegistry {
     table: Mutex<Table>,
-    open: Arc<AtomicUsize>,
+    pub(super) open: Arc<AtomicUsize>,
     /// Connections were marked for closing to free memory; the event loop polls them first.
     has_shed: AtomicBool,
     /// No connection has to be checked before this tick. Only the worker's own thread uses it.
@@ -54,6 +57,10 @@ pub struct ConnectionRegistry {
     /// The clients that connected most often. It exists from the start: the first connection may
     /// end because memory is short.
     busiest: Mutex<BusiestClients>,
+    /// For records: the attempts that the old process has seen.
+    pub(super) inherited: Mutex<InheritedAttempts>,
+    /// In an old process: the way to its instance.
+    pub(super) reports: OnceLock<mpsc::UnboundedSender<KeeperReport>>,
 }
 
 /// Locked when a connection changes state, and to list or close connections. Valid after every
@@ -65,6 +72,8 @@ struct Table {
     pings: IdleWatch,
     slow: SlowQueue,
     shed: Vec<u32>,
+    /// The records whose clients do not read.
+    stalled: BTreeSet<u32>,
     ended: EndMemory<(Arc<Connection>, CloseRecord)>,
     /// Sends connections to another process.
     migration_tx: Option<mpsc::Sender<MigratedConnection>>,
@@ -97,6 +106,18 @@ impl ConnectionRegistry {
     /// Creates an empty registry. All workers of the instance share `buffers`. Fails if the system
     /// has no descriptor for a reactor.
     pub fn new(buffers: Arc<BufferBudget>) -> io::Result<Self> {
+        let workers = buffers.workers();
+        Self::with_share(buffers, workers)
+    }
+
+    /// The registry of the records. It stands for all workers of the old processes, so it remembers
+    /// as many ends as those together.
+    pub fn for_records(buffers: Arc<BufferBudget>) -> io::Result<Self> {
+        Self::with_share(buffers, 1)
+    }
+
+    /// Remembers one in `sharers` of the instance's ends.
+    fn with_share(buffers: Arc<BufferBudget>, sharers: usize) -> io::Result<Self> {
         // At the start, while there are descriptors.
         let kernel = KernelSupport::get();
         let reactor = Arc::new(Reactor::new()?);
@@ -110,7 +131,8 @@ impl ConnectionRegistry {
                 pings: IdleWatch::default(),
                 slow: SlowQueue::new(Arc::clone(&buffers)),
                 shed: Vec::new(),
-                ended: EndMemory::new(ENDED_MAX / workers, now),
+                stalled: BTreeSet::new(),
+                ended: EndMemory::new(ENDED_MAX / sharers, now),
                 migration_tx: None,
             }),
             open: Arc::default(),
@@ -124,6 +146,8 @@ impl ConnectionRegistry {
             buffers,
             refused: Mutex::new(RefusalTable::new(fastrand::u64(..), workers, now)),
             busiest: Mutex::new(BusiestClients::new(fastrand::u64(..), workers, now)),
+            inherited: Mutex::default(),
+            reports: OnceLock::new(),
         })
     }
 
@@ -135,23 +159,72 @@ impl ConnectionRegistry {
         &self.buffers
     }
 
-    /// Counts a connection that has left the registry and may come back.
-    pub(super) fn count_migrating(&self) -> MigrationGuard {
-        MigrationGuard::new(&self.open)
-    }
-
     /// The instance will shut down: listeners answer health checks accordingly from now on.
     pub fn announce_shutdown(&self) {
         self.is_leaving.store(true, Relaxed);
     }
 
-    pub(super) fn is_leaving(&self) -> bool {
+    /// Whether [`Self::announce_shutdown`] was called.
+    pub fn is_leaving(&self) -> bool {
         self.is_leaving.load(Relaxed)
     }
 
     /// Number of connections between accept and close.
     pub fn open(&self) -> usize {
         self.open.load(Relaxed)
+    }
+
+    /// In an old process, tells its instance. `false`: this process counts and logs by itself.
+    pub(super) fn report(&self, report: impl FnOnce() -> KeeperReport) -> bool {
+        self.reports.get().is_some_and(|to| !to.is_closed() && to.send(report()).is_ok())
+    }
+
+    /// Whether [`Self::report`] would succeed.
+    pub(super) fn is_kept(&self) -> bool {
+        self.reports.get().is_some_and(|to| !to.is_closed())
+    }
+
+    pub(super) fn get(&self, key: u32) -> Option<Arc<Connection>> {
+        self.table.lock().connections.get(key as usize).cloned()
+    }
+
+    /// Adds an end that an old process has remembered.
+    pub(super) fn remember(&self, connection: Connection, keys: EndKeys, ending: CloseRecord) {
+        let forgotten =
+            self.table.lock().ended.push(keys, ending.at, (Arc::new(connection), ending));
+        drop(forgotten);
+    }
+
+    /// Takes over how far back the old process has remembered.
+    pub(super) fn inherit_reach(&self, reach: EndReach) {
+        self.table.lock().ended.inherit(reach);
+    }
+
+    /// For a record: whether its client does not read.
+    pub(super) fn set_stalled(&self, connection: &Connection, is_stalled: bool) {
+        connection.is_stalled.store(is_stalled, Relaxed);
+        let (stalled, key) = (&mut self.table.lock().stalled, connection.waker.key);
+        if is_stalled {
+            stalled.insert(key)
+        } else {
+            stalled.remove(&key)
+        };
+    }
+
+    /// Orders up to `count` further connections to close, from index `from` on. Returns their
+    /// number, and the index to continue from, or `None` at the end.
+    pub fn close_some(
+        &self,
+        from: usize,
+        count: usize,
+        reason: CloseReason,
+    ) -> (usize, Option<usize>) {
+        let mut closed = 0;
+        let next = self.walk_batch(from, |connection| {
+            closed += usize::from(connection.order_close(reason));
+            closed < count
+        });
+        (closed, next)
     }
 
     /// Records a client that was refused, if the reason is of interest to operators.
@@ -188,17 +261,24 @@ impl ConnectionRegistry {
             stats.extend(self.busiest.lock().stats(piece, now));
             give_way();
         }
+        stats.extend(self.inherited.lock().connects(now));
         stats
     }
 
     /// The addresses that this worker has refused, and that have connected within `span`.
     pub fn refused_addresses(&self, span: Duration) -> Vec<RefusedAddress> {
-        self.busiest.lock().refused_addresses(span, Instant::now().into_std())
+        let now = Instant::now().into_std();
+        let mut addresses = self.busiest.lock().refused_addresses(span, now);
+        addresses.extend(self.inherited.lock().refused_addresses(span, now));
+        addresses
     }
 
     /// Clients of a network that were refused lately.
     pub fn refused(&self, network: Network) -> Vec<RefusalSummary> {
-        self.refused.lock().in_network(network, Instant::now().into_std()).collect()
+        let now = Instant::now().into_std();
+        let mut refused: Vec<_> = self.refused.lock().in_network(network, now).collect();
+        refused.extend(self.inherited.lock().refusals(network, now));
+        refused
     }
 
     /// Calls `visitor` for one batch of connections from index `from` on, until it returns `false`.
@@ -297,7 +377,7 @@ impl ConnectionRegistry {
     /// slow for longest.
     pub fn scan_stalled(&self, clock: &WorkerClock, mut visitor: impl FnMut(&ConnectionView<'_>)) {
         let table = self.table.lock();
-        let slow = table.slow.keys().take(SLOWEST_MAX);
+        let slow = table.slow.keys().chain(table.stalled.iter().copied()).take(SLOWEST_MAX);
         let slow = slow.filter_map(|key| table.connections.get(key as usize));
         let stalled: Vec<_> =
             slow.filter(|connection| connection.is_stalled.load(Relaxed)).cloned().collect();
@@ -361,7 +441,8 @@ impl ConnectionRegistry {
             let details = connection.details();
             let (is_joined, has_tls) = (details.endpoint.is_some(), details.tls.is_some());
             drop(details);
-            if !has_tls && is_selected(connection.origin()) && connection.request_migration() {
+            if !has_tls && is_selected(connection.origin()) {
+                connection.request_migration();
                 requested += usize::from(is_joined);
             }
             requested != count
@@ -416,6 +497,7 @@ impl ConnectionRegistry {
         }
         table.idle.forget(key);
         table.pings.forget(key);
+        table.stalled.remove(&key);
         let ended = table.connections.try_remove(key as usize);
         let forgotten = ended.zip(ending).map(|(connection, (keys, ending))| {
             table.ended.push(keys, ending.at, (connection, ending))

@@ -86,9 +86,22 @@ impl SocketlessListener {
         accepted
     }
 
-    /// Takes over a connection of another process.
-    pub fn adopt(self: &Arc<Self>, old: &SocketlessConnection) -> SocketlessConnection {
+    /// Takes over a connection of another process. `keeper`: it stands for a record of that one.
+    pub fn adopt(
+        self: &Arc<Self>,
+        old: &SocketlessConnection,
+        keeper: Option<u32>,
+    ) -> SocketlessConnection {
         let adopted = self.enter(old.connection.peer, old.connection.accepted);
+        let ConnectionOrigin { listener, pool, rule, instead_of, .. } =
+            ConnectionOrigin::clone(&self.origin);
+        adopted.connection.set_origin(&Arc::new(ConnectionOrigin {
+            listener,
+            pool,
+            rule,
+            instead_of,
+            keeper,
+        }));
         adopted.connection.restore_details(&old.connection.details());
         adopted
     }
@@ -125,9 +138,15 @@ impl SocketlessConnection {
         self.connection.details().order_key(&self.listener.origin)
     }
 
+    /// See [`ConnectionOrigin::keeper`].
+    pub fn keeper(&self) -> Option<u32> {
+        self.connection.origin().keeper
+    }
+
     /// Whether an upgrade may move the connection.
     pub fn may_move(&self) -> bool {
-        self.connection.request_migration() && self.connection.should_migrate()
+        self.connection.request_migration();
+        self.connection.should_migrate()
     }
 
     /// Searches for a broker, with the default settings of a listener. `pools` are the listener's

@@ -3,8 +3,9 @@
 //! Several collectors may write the same family (one per pool, for example), but the format
 //! requires each family once and in one piece, so they are merged.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
+use std::ops::Bound;
 
 /// Content type of [`super::Metrics::encode`] (`OpenMetrics` 1.0).
 pub const OPEN_METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -61,7 +62,7 @@ fn header<'t>(line: &'t str, keyword: &str) -> Option<(&'t str, &'t str)> {
 
 /// The counters of the old process by series, so that they continue after a takeover.
 #[derive(Debug, Default)]
-pub(super) struct InheritedCounters(HashMap<String, f64>);
+pub(super) struct InheritedCounters(BTreeMap<String, f64>);
 
 impl InheritedCounters {
     pub(super) fn read(scrape: &str) -> Self {
@@ -72,6 +73,20 @@ impl InheritedCounters {
             Some((series.to_owned(), value.parse().ok()?))
         });
         Self(series.collect())
+    }
+
+    pub(super) fn subtract(&mut self, other: &Self) {
+        for (series, value) in &other.0 {
+            if let Some(own) = self.0.get_mut(series) {
+                *own -= value;
+            }
+        }
+    }
+
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "whole counts")]
+    pub(super) fn sum(&self, prefix: &str) -> u64 {
+        let from = self.0.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from.take_while(|(series, _)| series.starts_with(prefix)).map(|(_, n)| *n as u64).sum()
     }
 
     fn add_to(&self, sample: &str) -> Option<String> {

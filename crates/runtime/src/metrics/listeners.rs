@@ -1,5 +1,6 @@
 //! The counters of the data path, summed over the workers of each listener at the scrape.
 
+use super::counters::NamedCounter;
 use super::families::Families;
 use super::tally::{
     JOIN_BUCKETS_S, ListenerCounts, ListenerTallies, TLS_GROUPS, TLS_VERSIONS, Tally, VERSIONS,
@@ -82,6 +83,74 @@ impl ListenerMetrics {
             let tallies = listener.by_zone.entry((pool.to_owned(), is_near)).or_default();
             worker_tallies(tallies, worker)
         })
+    }
+
+    /// Like [`Self::for_worker`], for connections that an earlier process has accepted. Their pool
+    /// may not be the listener's any more.
+    pub fn for_records(&self, name: &str, worker: usize) -> Arc<ListenerTallies> {
+        self.with(name, |listener| worker_tallies(&mut listener.tallies, worker))
+    }
+
+    /// The counters that are not zero, summed over the workers.
+    pub fn counters(&self) -> Vec<NamedCounter> {
+        let mut all = Vec::new();
+        for listener in &*self.listeners.lock() {
+            let by_zone = listener.by_zone.iter().map(|(zone, tallies)| (Some(zone), tallies));
+            for (zone, tallies) in by_zone.chain([(None, &listener.tallies)]) {
+                let mut sums = BTreeMap::<String, u64>::new();
+                for one in tallies {
+                    one.visit_counters(|name, tally| {
+                        if tally.get() > 0 {
+                            *sums.entry(name.to_string()).or_default() += tally.get();
+                        }
+                    });
+                }
+                all.extend(sums.into_iter().map(|(name, value)| NamedCounter {
+                    listener: listener.name.clone(),
+                    zone: zone.cloned(),
+                    name,
+                    value,
+                }));
+            }
+        }
+        all
+    }
+
+    /// Adds the counts of another process to the tallies of `worker`, on that worker's thread.
+    pub fn add(&self, counters: &[NamedCounter], worker: usize) {
+        for group in counters.chunk_by(|a, b| (&a.listener, &a.zone) == (&b.listener, &b.zone)) {
+            let NamedCounter { listener, zone, .. } = &group[0];
+            let tallies = match zone {
+                Some((pool, is_near)) => self.for_zone(listener, pool, *is_near, worker),
+                None => self.for_records(listener, worker),
+            };
+            tallies.visit_counters(|name, tally| {
+                let name = name.to_string();
+                tally.add(group.iter().filter(|one| one.name == name).map(|one| one.value).sum());
+            });
+        }
+    }
+
+    /// Metrics that have only these counters.
+    pub(super) fn of(counters: &[NamedCounter]) -> Self {
+        let metrics = Self::default();
+        metrics.add(counters, 0);
+        metrics
+    }
+
+    /// A copy that no worker changes, and its counters.
+    pub(super) fn snapshot(&self) -> (Self, Vec<NamedCounter>) {
+        let counters = self.counters();
+        let copy = Self::of(&counters);
+        copy.removed_bytes.lock().clone_from(&self.removed_bytes.lock());
+        for listener in &*self.listeners.lock() {
+            copy.with(&listener.name, |copied| {
+                for zone in listener.by_zone.keys() {
+                    copied.by_zone.entry(zone.clone()).or_default();
+                }
+            });
+        }
+        (copy, counters)
     }
 
     fn with<T>(&self, name: &str, update: impl FnOnce(&mut Listener) -> T) -> T {

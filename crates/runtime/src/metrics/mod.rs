@@ -2,10 +2,12 @@
 //! text.
 //!
 //! Reading order: `tally` (written by the data path), `listeners` and `rules` (its sums),
-//! `registry` and `exposition` (the scrape), `families` (for collectors), `process`. Names are
+//! `registry` and `exposition` (the scrape), `families` (for collectors), `process`, `counters`
+//! (between processes). Names are
 //! `tidegate_<noun>_<unit>[_total]`, the number of label sets is bounded, and a client id
 //! is never a label.
 
+mod counters;
 mod exposition;
 mod families;
 mod listeners;
@@ -14,6 +16,7 @@ mod registry;
 mod rules;
 mod tally;
 
+pub use counters::NamedCounter;
 pub use exposition::{OPEN_METRICS_TYPE, PLAIN_TEXT_TYPE, plain_text};
 pub use families::Families;
 pub use listeners::{ListenerMetrics, ListenerTotals};

@@ -1,5 +1,6 @@
 //! The registry of all metrics, which creates the text of a scrape.
 
+use super::counters::NamedCounter;
 use super::exposition::{self, InheritedCounters};
 use super::listeners::ListenerMetrics;
 use super::process::ProcessCollector;
@@ -52,7 +53,6 @@ impl Metrics {
             encoders: Arc::new(Mutex::new(vec![build])),
             inherited: Arc::default(),
         };
-        registry.collector(Box::new(Arc::clone(&registry.listeners)));
         registry.collector(Box::new(Arc::clone(&registry.rules)));
         registry
     }
@@ -68,15 +68,16 @@ impl Metrics {
     /// A scrape in the `OpenMetrics` text format, with the content type
     /// [`super::OPEN_METRICS_TYPE`].
     pub fn encode(&self) -> String {
-        let mut of_process = String::new();
-        append(&mut of_process, &self.process);
-        self.encode_after(of_process)
+        let mut scrape = String::new();
+        append(&mut scrape, &self.process);
+        self.encode_after(scrape + &scrape_of(Arc::clone(&self.listeners)))
     }
 
-    /// The scrape for [`Self::inherit`]. Clients wait for it, so it omits the `process_` families,
-    /// which a new process does not continue.
-    pub fn export(&self) -> String {
-        self.encode_after(String::new())
+    /// The scrape for [`Self::inherit`], and the listeners' counters of the same moment. Clients
+    /// wait for it, so it omits the `process_` families, which a new process does not continue.
+    pub fn export(&self) -> (String, Vec<NamedCounter>) {
+        let (listeners, counters) = self.listeners.snapshot();
+        (self.encode_after(scrape_of(listeners)), counters)
     }
 
     fn encode_after(&self, mut all: String) -> String {
@@ -86,10 +87,26 @@ impl Metrics {
         exposition::merged(&all, &self.inherited.lock())
     }
 
-    /// Continues the counters from a scrape of the old process.
-    pub fn inherit(&self, scrape: &str) {
-        *self.inherited.lock() = InheritedCounters::read(scrape);
+    /// Continues the counters from a scrape of the old process. Its `counters` go into the tallies
+    /// of `worker`, where the API finds them, too. Call it before that worker runs.
+    pub fn inherit(&self, scrape: &str, counters: &[NamedCounter], worker: usize) {
+        let mut inherited = InheritedCounters::read(scrape);
+        inherited.subtract(&InheritedCounters::read(&scrape_of(ListenerMetrics::of(counters))));
+        self.listeners.add(counters, worker);
+        *self.inherited.lock() = inherited;
     }
+
+    /// What earlier processes have counted in the series whose text begins with `prefix`.
+    pub fn inherited(&self, prefix: &str) -> u64 {
+        self.inherited.lock().sum(prefix)
+    }
+}
+
+fn scrape_of(collector: impl Collector) -> String {
+    let (mut encoder, mut scrape) = (Encoder::default(), String::new());
+    encoder.register_collector(Box::new(collector));
+    append(&mut scrape, &encoder);
+    scrape
 }
 
 fn append(scrape: &mut String, encoder: &Encoder) {
@@ -188,9 +205,14 @@ mod tests {
         let [old, new] = ["1", "2"].map(|version| Metrics::new(version, "", "lb-1"));
         old.listeners.for_worker("mqtt", "emqx", 0).accepted.add(2);
         new.listeners.for_worker("mqtt", "emqx", 0).accepted.add(1);
-        assert!(!old.export().contains("\nprocess_"));
-        new.inherit(&old.export());
+        let (scrape, counters) = old.export();
+        assert!(!scrape.contains("\nprocess_"));
+        new.inherit(&scrape, &counters, 1);
         assert!(new.encode().contains("connections_accepted_total{listener=\"mqtt\"} 3\n"));
+        assert_eq!(new.listeners.totals()[0].accepted, 3);
+        old.listeners.for_worker("mqtt", "emqx", 1).accepted.add(4);
+        new.listeners.add(&NamedCounter::growth(&counters, &old.listeners.counters()), 1);
+        assert!(new.encode().contains("connections_accepted_total{listener=\"mqtt\"} 7\n"));
     }
 
     #[derive(Debug)]

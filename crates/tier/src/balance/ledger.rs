@@ -23,6 +23,8 @@ pub(super) struct Ledger {
     pub(super) failed_at: Option<Instant>,
     pub(super) unreachable: Option<Unreachable>,
     pub(super) login_evidence: LoginEvidence,
+    /// The part of the row's own connections that has yet to be adopted.
+    pub(super) reserved: u32,
 }
 
 /// What the picker counted on one endpoint.

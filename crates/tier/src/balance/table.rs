@@ -447,14 +447,23 @@ impl RowTable {
         self.find_parts();
     }
 
-    /// Counts a connection that exists already.
-    pub(super) fn adopt(&mut self, id: EndpointId) -> Option<SlotKey> {
-        let index = self.rows.iter().position(|row| row.id == id)?;
+    /// Counts connections that exist already. An unknown endpoint gets the row of a vanished one.
+    pub(super) fn add_own(&mut self, id: EndpointId, count: u32) -> SlotKey {
+        let index = self.rows.iter().position(|row| row.id == id).unwrap_or_else(|| {
+            let key = self.new_key();
+            self.row_of[key.0 as usize] = self.rows.len();
+            self.rows.push(Row::new(id, key));
+            self.rows.len() - 1
+        });
         let row = &mut self.rows[index];
-        row.own += 1;
+        row.own += count;
         row.update_precedence();
-        self.own_sum += u64::from(index < self.listed);
-        Some(row.key)
+        self.own_sum += if index < self.listed { count.into() } else { 0 };
+        row.key
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = SlotKey> {
+        self.rows.iter().map(|row| row.key)
     }
 
     pub(super) fn ledger(&self, key: SlotKey) -> &Ledger {

@@ -181,7 +181,9 @@ mod tests {
         let mut picker = picker_of(5, with_zone(), now);
         // Enough connections elsewhere, so that all clients stay in the zone.
         for index in 2..5 {
-            assert!((0..10_000).all(|_| picker.adopt(endpoint(index)).is_some()));
+            for _ in 0..10_000 {
+                picker.adopt(endpoint(index));
+            }
         }
         let eligibility = Eligibility::Degraded(ShareFactor::quarters(2));
         let mut listings: Vec<_> = (0..5).map(listing).collect();

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub enum JobCause {
     /// The instance stops.
     Drain,
-    /// A new process has taken over, and these connections could not move.
+    /// An old process is to end, with the connections that could not move.
     Upgrade,
     /// An operator empties a broker.
     Empty,

@@ -403,7 +403,8 @@ impl<C, R> JobTable<C, R> {
         let is_closing = |job: &Job<C, R>| job.is_closing() && job.pause.is_none();
         let reported = self.jobs.iter().filter(move |(_, job)| is_closing(job) || job.held != 0);
         reported.map(move |(key, job)| JobReport {
-            tag: key.tag(),
+            // Jobs with a schedule share no rate, so the members have to recognise each of them.
+            tag: job.schedule.as_ref().map_or_else(|| key.tag(), |_| JobKey::new(key.cause).tag()),
             rate: if is_closing(job) { job.rate } else { 0 },
             held: job.held,
         })

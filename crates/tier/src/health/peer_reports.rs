@@ -54,12 +54,7 @@ impl PeerReports {
             self.verdicts.clone_from(&verdicts);
             events.push(PoolEvent::PeerVerdicts(verdicts));
         }
-        // Operators cannot name a pool that has been renamed or removed, but its brokers.
-        let drained = if view.is_former_pool(&self.pool) {
-            orders.drained_in_any_pool()
-        } else {
-            orders.drained(&self.pool)
-        };
+        let drained = orders.drained(&self.pool);
         let changed = drained.symmetric_difference(&self.drained);
         events.extend(changed.map(|id| PoolEvent::Drain(*id, drained.contains(id))));
         self.drained = drained;

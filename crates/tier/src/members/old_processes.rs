@@ -1,4 +1,5 @@
-//! Old processes as members: their names, and how their clients are counted.
+//! Old processes of 0.9.0, which are members: their names, and how their clients are counted. Those
+//! of later releases work for their instance, and have no name in the tier.
 
 use crate::members::view::{ClusterView, Member, MemberState};
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 pub const OLD_PROCESS_INFIX: &str = ".old-";
 
 /// How the names of the old processes of an instance begin. Names have at most 64 characters.
-pub fn old_process_prefix(instance: &str) -> String {
+fn old_process_prefix(instance: &str) -> String {
     instance.chars().take(55).chain(OLD_PROCESS_INFIX.chars()).collect()
 }
 
@@ -63,11 +64,6 @@ impl ClusterView {
     pub fn old_processes_of<'a>(&'a self, instance: &'a str) -> impl Iterator<Item = &'a Member> {
         self.members.iter().filter(move |member| is_old_process_of(&member.id, instance))
     }
-
-    /// Whether this is the view of an old process, and no instance has that pool any more.
-    pub fn is_former_pool(&self, pool: &str) -> bool {
-        is_old_process(&self.own_id) && self.records_of_instances(pool).next().is_none()
-    }
 }
 
 #[cfg(test)]
@@ -108,21 +104,6 @@ mod tests {
             view.own_id = own_id.into();
             view.compare(("", ""), [("emqx", 8)].into_iter());
             assert_eq!(view.differing.len(), differing, "{own_id}");
-        }
-    }
-
-    #[test]
-    fn only_an_old_process_has_pools_that_the_instances_have_dropped() {
-        let member = |id| (id, MemberState::Leaving, facts(1, 1, &[]));
-        for (own_id, other, pool, expected) in [
-            ("me.old-0001", "me", "former", true),
-            ("me.old-0001", "me", "emqx", false),
-            ("me.old-0001", "me.old-0002", "emqx", true),
-            ("me", "a", "former", false),
-        ] {
-            let view = tier(vec![member(other)], Instant::now());
-            let view = ClusterView { own_id: own_id.into(), ..view };
-            assert_eq!(view.is_former_pool(pool), expected, "{own_id} {other} {pool}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the old processes of this instance among the members.
+//! Finds the old processes of 0.9.0 that this instance has among the members.
 //!
 //! The list of members alone cannot show that a command has missed an old process. One that is cut
 //! off looks like one that was killed, and is forgotten after some minutes. So each process passes
@@ -17,6 +17,10 @@ pub struct Predecessor {
     pub pid: Option<u32>,
     /// The port of the process as a member. `None`: it has not joined a cluster.
     pub port: Option<u16>,
+    /// When it was replaced, in Unix milliseconds. `None`: 0.9.0 has replaced it.
+    pub replaced_at_ms: Option<u64>,
+    /// It has got a SIGTERM. A second one would cut all its clients at once.
+    pub is_signalled: bool,
 }
 
 impl Predecessor {
@@ -44,6 +48,12 @@ pub struct RunningOldProcess {
     pub member: Option<Arc<str>>,
     /// The messages of the process arrive here.
     pub is_received: bool,
+    /// `None`: the process is not received.
+    pub connections: Option<u64>,
+    /// See [`Predecessor::replaced_at_ms`].
+    pub replaced_at_ms: Option<u64>,
+    /// See [`Predecessor::is_signalled`].
+    pub is_signalled: bool,
 }
 
 /// The old processes of this instance. `running`: the predecessors that have not ended. A restart
@@ -54,8 +64,11 @@ pub fn old_processes(
     view: Option<&ClusterView>,
     has_other_clients: bool,
 ) -> Vec<RunningOldProcess> {
-    let describe = |pid, member: Option<&Member>| RunningOldProcess {
-        pid,
+    let describe = |process: Predecessor, member: Option<&Member>| RunningOldProcess {
+        pid: process.pid,
+        replaced_at_ms: process.replaced_at_ms,
+        is_signalled: process.is_signalled,
+        connections: member.filter(|member| member.state.counts()).map(Member::connections),
         member: member.map(|member| Arc::clone(&member.id)),
         is_received: member.is_some_and(|member| member.state.counts()),
     };
@@ -63,13 +76,13 @@ pub fn old_processes(
     for predecessor in running {
         let member = predecessor.member(view);
         if member.is_none_or(|member| member.state != MemberState::Gone) {
-            all.push(describe(predecessor.pid, member));
+            all.push(describe(*predecessor, member));
         }
     }
     for member in view.iter().flat_map(|view| view.old_processes_of(&view.own_id)) {
         let is_known = all.iter().any(|known| known.member.as_ref() == Some(&member.id));
         if member.state.counts() && !is_known {
-            all.push(describe(None, Some(member)));
+            all.push(describe(Predecessor::default(), Some(member)));
         }
     }
     // The clients of a process that is not received are unknown, and may be those.
@@ -96,13 +109,20 @@ mod tests {
     }
 
     fn found(pid: Option<u32>, member: Option<&str>, is_received: bool) -> RunningOldProcess {
-        RunningOldProcess { pid, member: member.map(Into::into), is_received }
+        let connections = is_received.then_some(1);
+        RunningOldProcess {
+            pid,
+            member: member.map(Into::into),
+            is_received,
+            connections,
+            ..RunningOldProcess::default()
+        }
     }
 
     #[test]
     fn a_predecessor_that_runs_is_listed_whatever_the_members_show_until_its_goodbye() {
         const NAME: &str = "me.old-0001";
-        let running = [Predecessor { pid: Some(7), port: Some(1) }];
+        let running = [Predecessor { pid: Some(7), port: Some(1), ..Predecessor::default() }];
         for (members, expected) in [
             (&[(NAME, Leaving)][..], vec![found(Some(7), Some(NAME), true)]),
             (&[(NAME, Lost)], vec![found(Some(7), Some(NAME), false)]),
@@ -128,7 +148,10 @@ mod tests {
     #[test]
     fn a_predecessor_without_a_process_id_is_listed_until_its_goodbye_or_until_it_is_forgotten() {
         let view = view(&[("me.old-0001", Leaving), ("me.old-0002", Lost), ("me.old-0003", Gone)]);
-        let is_listed = |port| Predecessor { pid: None, port: Some(port) }.is_listed(Some(&view));
+        let is_listed = |port| {
+            Predecessor { pid: None, port: Some(port), ..Predecessor::default() }
+                .is_listed(Some(&view))
+        };
         assert_eq!([1, 2, 3, 4].map(is_listed), [true, true, false, false]);
     }
 }

@@ -151,11 +151,6 @@ impl OrderBook {
         meeting
     }
 
-    /// Sets the name that signs orders, when the instance joins under another one.
-    pub fn set_member(&self, member: &str) {
-        self.lock().member = member.into();
-    }
-
     fn lock(&self) -> MutexGuard<'_, Book> {
         self.0.lock()
     }

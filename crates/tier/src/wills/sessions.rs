@@ -53,11 +53,6 @@ impl SessionCounts {
         }
     }
 
-    /// Whether a client on any broker still has time to come back.
-    pub(super) fn awaits_any(&self, now: Instant) -> bool {
-        self.awaited.last_key_value().is_some_and(|((due_at, _), _)| now < *due_at)
-    }
-
     /// Visits only the sessions that have fallen due since the last [`Self::advance`].
     pub(super) fn away(&self, broker: EndpointId, now: Instant) -> SessionsAway {
         let counted = self.by_broker.get(&broker).copied().unwrap_or_default();

@@ -251,7 +251,7 @@ mod partition_tests;
 pub(super) mod path;
 #[cfg(test)]
 mod path_tests;
-mod recheck;
+pub(crate) mod recheck;
 pub(super) mod revocability;
 pub(super) mod revocation;
 pub(super) mod search;

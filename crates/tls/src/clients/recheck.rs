@@ -55,7 +55,8 @@ impl RevocationRecheck {
     /// has sent, its own first.
     pub(crate) fn revokes(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
         let chain = chain.get(..=INTERMEDIATES_MAX).unwrap_or(chain);
-        if !chain.iter().any(|certificate| self.may_revoke(certificate)) {
+        let mut sent = chain.iter().filter_map(|certificate| serial_and_issuer(certificate));
+        if !sent.any(|(serial, issuer)| self.may_revoke(serial, issuer)) {
             return false;
         }
         let verdicts = self.verifiers.iter().filter_map(|verifier| {
@@ -67,10 +68,7 @@ impl RevocationRecheck {
     }
 
     /// Rules out nearly all clients by serial number and issuer, without verifying a signature.
-    fn may_revoke(&self, certificate: &[u8]) -> bool {
-        let Some((serial, issuer)) = serial_and_issuer(certificate) else {
-            return false;
-        };
+    pub(crate) fn may_revoke(&self, serial: &[u8], issuer: &[u8]) -> bool {
         let mut lists = self.revocation.lists().iter();
         lists.any(|list| list.has(serial))
             || (!self.revoked_cas.is_empty() && self.revoked_cas.contains(&canonical(issuer)))
@@ -116,7 +114,7 @@ fn last_valid_times(
 }
 
 /// The contents of these two fields of a certificate (RFC 5280 §4.1).
-fn serial_and_issuer(certificate: &[u8]) -> Option<(&[u8], &[u8])> {
+pub fn serial_and_issuer(certificate: &[u8]) -> Option<(&[u8], &[u8])> {
     const VERSION: u8 = 0xa0;
     let mut fields = der::contents(der::contents(certificate));
     if fields.first() == Some(&VERSION) {

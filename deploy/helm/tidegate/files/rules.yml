@@ -131,7 +131,7 @@ groups:
       - alert: TidegateClientsLost
         # For all causes that have no alert of their own, for example one between the clients and the tier. A storm is over sooner.
         #
-        # After an upgrade, clients with TLS stay with the old process. They join the peak a minute later, because a connection that is
+        # The clients of an old process of 0.9.0 have a metric of their own. They join the peak a minute later, because a connection that is
         # moving can be counted by both processes.
         expr: |
           sum by (namespace) (tidegate_connections_joined or tidegate_old_process_connections)
@@ -509,7 +509,7 @@ groups:
           runbook_url: '{{ with query "tidegate:manual" }}{{ (first .).Labels.url }}/docs/troubleshooting.md#instances-and-configuration{{ end }}'
 
       - alert: TidegateConfigurationDiffers
-        # The old process of an upgrade takes no new clients, so its settings do not matter.
+        # An old process of 0.9.0 takes no new clients, so its settings do not matter.
         expr: max by (namespace) (tidegate_cluster_differing_pools{member!~".+[.]old-...."}) > 0
         for: 10m
         labels: {severity: warning}

@@ -155,7 +155,9 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
         if let Some(due_at) = due_at {
             sleep_until(due_at.into()).await;
         }
-        if let Some(pool) = returns.end_hold(number, HoldEnding::Will) {
+        // If a new process has taken over meanwhile, no member was asked. That one asks again.
+        let is_mirrored = returns.state.lock().holds.mirror.is_some();
+        if !is_mirrored && let Some(pool) = returns.end_hold(number, HoldEnding::Will) {
             *published.entry(pool).or_insert(0_u64) += 1;
         }
     }
@@ -186,7 +188,15 @@ mod tests {
         let holds = Arc::new(Holds::new(Arc::clone(&returns)));
         let keys = ClientKeys { id: WillKey::of_id("meter"), ..ClientKeys::default() };
         let client = ClosedClient { keys, is_retained: false, has_delay: false };
-        let mut ticket = holds.expect("pool", client, now(), STALL).unwrap();
+        let mut ticket = holds
+            .expect(
+                "pool",
+                client,
+                now(),
+                STALL,
+                "10.0.0.1:1883".parse::<std::net::SocketAddr>().unwrap().into(),
+            )
+            .unwrap();
         let mut asked = 0;
         let find_clients = |keys: Vec<(WillKey, Instant)>| {
             let (stalls, is_back) = queries[asked];

@@ -1,11 +1,14 @@
 //! The holds of a process, and the ticket of each.
 
 use crate::goodbye::Returns;
+use crate::goodbye::returns::HoldNews;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tidegate_runtime::clock::now;
+use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::wills::table::{EntryNumber, HoldOutcome};
 use tidegate_tier::wills::{ClientKeys, ClosedClient, HoldEnding, WillKey};
 use tokio::sync::{Notify, oneshot};
@@ -32,9 +35,22 @@ impl Holds {
         client: ClosedClient,
         connected_at: Instant,
         span: Duration,
+        endpoint: EndpointId,
+    ) -> Option<HoldTicket> {
+        self.enter(pool, client, connected_at..now(), span, Some(endpoint))
+    }
+
+    /// `endpoint` is `None` for the hold of an old process.
+    pub(super) fn enter(
+        &self,
+        pool: &str,
+        client: ClosedClient,
+        lasted: Range<Instant>,
+        span: Duration,
+        endpoint: Option<EndpointId>,
     ) -> Option<HoldTicket> {
         let (sender, ending) = oneshot::channel();
-        let number = self.returns.expect_held(pool, client, connected_at, sender)?;
+        let number = self.returns.expect_held(pool, client, lasted, endpoint, sender)?;
         self.began.notify_one();
         let returns = Arc::clone(&self.returns);
         Some(HoldTicket { returns, number, span, ending, decided: None, outcome: None })
@@ -107,11 +123,18 @@ impl HoldTicket {
     /// The client has left, so the time of the hold begins. Returns its end.
     pub(super) fn begin(&mut self) -> Instant {
         let until = now() + self.span;
-        if let Some(hold) = self.returns.state.lock().holds.channels.get_mut(&self.number) {
+        self.last_until(until);
+        until
+    }
+
+    pub(super) fn last_until(&mut self, until: Instant) {
+        let mut state = self.returns.state.lock();
+        if let Some(hold) = state.holds.channels.get_mut(&self.number) {
             hold.until = Some(until);
         }
+        state.report_hold(self.number);
+        drop(state);
         self.outcome = Some(HoldOutcome::Published);
-        until
     }
 
     /// Lets CONNECTs go on although the connection has not ended.
@@ -119,6 +142,7 @@ impl HoldTicket {
         let mut state = self.returns.state.lock();
         let waiters =
             state.holds.channels.get_mut(&self.number).and_then(|hold| hold.waiters.take());
+        state.report(self.number, HoldNews::Closing(self.number));
         drop(state);
         drop(waiters);
     }
@@ -127,6 +151,7 @@ impl HoldTicket {
 impl Drop for HoldTicket {
     fn drop(&mut self) {
         let channels = self.returns.change(|state| {
+            state.report(self.number, HoldNews::Ended(self.number, self.outcome));
             state.table.finish(self.number, self.outcome, now());
             state.holds.channels.remove(&self.number)
         });

@@ -172,7 +172,15 @@ mod tests {
             slot: None,
             permit: None,
         };
-        let ticket = holds.expect("pool", client, now(), HOLD).unwrap();
+        let ticket = holds
+            .expect(
+                "pool",
+                client,
+                now(),
+                HOLD,
+                "10.0.0.1:1883".parse::<std::net::SocketAddr>().unwrap().into(),
+            )
+            .unwrap();
         let number = ticket.number;
         ticket.hold(connection);
         (number, broker)

@@ -7,16 +7,18 @@
 //! wherever it could cost a message, a true last word, or a client's return: see docs/wills.md.
 //!
 //! Reading order: `handle` (all holds, and the ticket of one), `held` (one connection), `expiry`
-//! (wills of clients that stay away), `collector`.
+//! (wills of clients that stay away), `collector`, `mirror` (the holds of an old process).
 
 mod collector;
 mod expiry;
 mod handle;
 mod held;
+mod mirror;
 
 pub use collector::WillCollector;
 pub use handle::{HoldTicket, Holds};
 pub use held::HeldConnection;
+pub use mirror::HoldMirror;
 
 use super::Returns;
 use std::sync::Arc;

@@ -3,12 +3,14 @@
 
 use super::Membership;
 use super::hold_ends::{HoldChannels, HoldEnds};
+use super::hold_news::HoldNews;
 use super::lookup::{self, ClientLookup, LookupQueue};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fmt;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -38,7 +40,7 @@ pub struct Returns {
     pub(in crate::goodbye) state: Mutex<ReturnState>,
     /// The table has entries. Without these two flags, a CONNECT checks nothing else.
     has_own: AtomicBool,
-    has_holders: AtomicBool,
+    pub(super) has_holders: AtomicBool,
     pub(super) holders: ArcSwap<Vec<WillHolder>>,
     /// The way to the other members.
     pub membership: Membership,
@@ -67,6 +69,8 @@ pub(in crate::goodbye) struct ReturnState {
     /// Each tells a waiting connection that it is superseded.
     pub(super) waiters: HashMap<EntryNumber, oneshot::Sender<()>>,
     pub(super) to_predecessor: Option<mpsc::Sender<ComebackRequest>>,
+    /// Takes the place of the members, while this old process still has logins.
+    pub(super) to_successor: Option<mpsc::Sender<ComebackRequest>>,
 }
 
 /// A comeback for another member.
@@ -102,6 +106,8 @@ pub(in crate::goodbye) enum ComebackSource {
     Here,
     /// Another member, or the new process of an upgrade.
     OtherProcess,
+    /// A login that the old process is finishing. That has looked at its own table.
+    Predecessor,
     /// The query before wills are published. It may cancel them, and causes no further ones.
     LastQuery,
 }
@@ -222,15 +228,17 @@ impl Returns {
         &self,
         pool: &str,
         client: ClosedClient,
-        connected_at: Instant,
+        lasted: Range<Instant>,
+        endpoint: Option<EndpointId>,
         ending: oneshot::Sender<HoldEnding>,
     ) -> Option<EntryNumber> {
         self.change(|state| {
             if state.holds.is_unreachable {
                 return None;
             }
-            let number = state.table.add_hold(pool, client, Some(connected_at..now()));
-            state.holds.channels.insert(number, HoldChannels::new(ending));
+            let number = state.table.add_hold(pool, client, Some(lasted));
+            state.holds.channels.insert(number, HoldChannels::new(ending, endpoint));
+            state.report_hold(number);
             Some(number)
         })
     }
@@ -265,10 +273,20 @@ impl Returns {
 
     /// Reports a connection that began `at` to the holds of its client id, wherever they are.
     pub fn report(&self, comeback: Comeback, at: Instant) -> PendingRelease {
+        self.report_from(ComebackSource::Here, comeback, at)
+    }
+
+    pub(super) fn report_from(
+        &self,
+        source: ComebackSource,
+        comeback: Comeback,
+        at: Instant,
+    ) -> PendingRelease {
         let Some(comeback) = comeback.by_id() else {
             return PendingRelease::default();
         };
-        let mut release = self.report_here(comeback, at, ComebackSource::Here);
+        let mut release = self.report_here(comeback, at, source);
+        release.of_members.extend(self.report_to_successor(comeback, at));
         for holder in self.holders.load().iter().filter(|holder| holder.is_concerned(&comeback)) {
             release.of_members.push(self.report_to(holder, comeback, at));
         }
@@ -282,6 +300,7 @@ impl Returns {
             return;
         };
         drop(self.report_here(comeback, at, ComebackSource::Here));
+        drop(self.report_to_successor(comeback, at));
         for holder in self.holders.load().iter().filter(|holder| holder.is_concerned(&comeback)) {
             // If the queue is full, the report is dropped. The holder asks for the client before it
             // publishes a will.
@@ -301,6 +320,9 @@ impl Returns {
         at: Instant,
         hold: Duration,
     ) {
+        if let Some(mirror) = &self.state.lock().holds.mirror {
+            return mirror(HoldNews::Departed { keys, connected_at: at, hold });
+        }
         // A close may wait for its client for as long as a hold lasts afterwards.
         let oldest_hold = 2 * hold + lookup::PATIENCE;
         let comeback = Comeback { keys, stage: ComebackStage::Accepted }.by_topic();
@@ -322,12 +344,26 @@ impl Returns {
     /// topic to one holder after the other, because it ends one hold only. Cancel-safe; give it
     /// no more than [`super::RELEASE_TIMEOUT`] while a client waits.
     pub async fn complete(&self, release: &mut PendingRelease, comeback: Comeback, at: Instant) {
+        self.complete_from(ComebackSource::Here, release, comeback, at).await;
+    }
+
+    pub(super) async fn complete_from(
+        &self,
+        source: ComebackSource,
+        release: &mut PendingRelease,
+        comeback: Comeback,
+        at: Instant,
+    ) {
         release.ended().await;
         let Some(comeback) = comeback.by_topic().filter(|_| !release.recognition.is_known) else {
             return;
         };
-        *release = self.report_here(comeback, at, ComebackSource::Here);
+        *release = self.report_here(comeback, at, source);
         release.ended().await;
+        if !release.recognition.is_known {
+            release.of_members.extend(self.report_to_successor(comeback, at));
+            release.ended().await;
+        }
         for holder in self.holders.load_full().iter() {
             // A topic cancels only one will, so stop at a holder that knew it, or that has not
             // replied and may have. If the right holder is skipped, it finds the client when it
@@ -377,6 +413,16 @@ impl Returns {
         pending
     }
 
+    fn report_to_successor(
+        &self,
+        comeback: Comeback,
+        at: Instant,
+    ) -> Option<oneshot::Receiver<Recognition>> {
+        let to_successor = self.state.lock().to_successor.clone()?;
+        let (reply, pending) = oneshot::channel();
+        to_successor.try_send(ComebackRequest { comeback, at, reply }).ok().map(|()| pending)
+    }
+
     /// Applies a comeback to the holds of this process and its predecessor.
     pub(in crate::goodbye) fn report_here(
         &self,
@@ -393,7 +439,7 @@ impl Returns {
             // while the client's next attempt is accepted. Only that of a waiting CONNECT is fresh,
             // unless this process has stalled.
             let is_waiting = comeback.stage == ComebackStage::Connecting;
-            let is_fresh = source == ComebackSource::Here
+            let is_fresh = matches!(source, ComebackSource::Here | ComebackSource::Predecessor)
                 || is_waiting && !state.holds.stall.has_stalled(now());
             let effects = state.table.on_comeback(&comeback, at, is_fresh);
             for (number, ending) in &effects.ending {
@@ -404,7 +450,9 @@ impl Returns {
             for waiter in effects.superseded.iter().filter_map(|it| state.waiters.remove(it)) {
                 waiter.send(()).ok();
             }
-            let to_predecessor = effects.concerns_predecessor.then(|| state.to_predecessor.clone());
+            let is_passed_on =
+                effects.concerns_predecessor && source != ComebackSource::Predecessor;
+            let to_predecessor = is_passed_on.then(|| state.to_predecessor.clone());
             (effects, to_predecessor.flatten())
         });
         for (sender, ending) in endings {
@@ -425,7 +473,16 @@ impl Returns {
 
     /// Ends a hold with the will, unless another member has its client.
     pub(in crate::goodbye) fn doubt(&self, number: EntryNumber) {
-        self.state.lock().holds.doubtful.push((number, now()));
+        let mut state = self.state.lock();
+        if state.holds.mirror.is_some() {
+            // Only the instance can ask the members. It does so when the hold is over.
+            if let Some(hold) = state.holds.channels.get_mut(&number) {
+                hold.until = Some(now());
+            }
+            return state.report_hold(number);
+        }
+        state.holds.doubtful.push((number, now()));
+        drop(state);
         self.signals.doubted.notify_one();
     }
 
@@ -444,7 +501,7 @@ impl Returns {
 
     /// No client that comes back would find this process any more. It publishes its wills before
     /// they are back, and holds no others.
-    pub(super) fn stop_holding(&self) {
+    pub fn stop_holding(&self) {
         self.state.lock().holds.is_unreachable = true;
         let open: Vec<_> = self.state.lock().table.open_holds().collect();
         for number in open {
@@ -456,10 +513,5 @@ impl Returns {
     /// not back on any member.
     pub fn sessions_away(&self, endpoint: EndpointId) -> SessionsAway {
         self.state.lock().table.sessions_away(endpoint, now())
-    }
-
-    /// Whether a client that is counted in [`Self::sessions_away`] still has time to come back.
-    pub fn awaits_sessions(&self) -> bool {
-        self.state.lock().table.awaits_sessions(now())
     }
 }

@@ -1,7 +1,9 @@
 //! How a comeback reaches a held connection, and how its CONNECT waits for that connection's end.
 
+use super::hold_news::HoldReporter;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::wills::HoldEnding;
 use tidegate_tier::wills::table::{EntryNumber, Recognition};
 use tokio::sync::oneshot;
@@ -22,6 +24,8 @@ pub(in crate::goodbye) struct HoldEnds {
     pub(in crate::goodbye) stall: StallWatch,
     /// No client that comes back would find this process, so it begins no hold.
     pub(super) is_unreachable: bool,
+    /// Set while the instance decides about the holds of this old process.
+    pub(in crate::goodbye) mirror: Option<HoldReporter>,
 }
 
 pub(in crate::goodbye) struct HoldChannels {
@@ -30,11 +34,16 @@ pub(in crate::goodbye) struct HoldChannels {
     pub(in crate::goodbye) waiters: Option<Vec<oneshot::Sender<Recognition>>>,
     /// When the hold runs out. `None` until the client has left.
     pub(in crate::goodbye) until: Option<Instant>,
+    /// The broker. `None`: an old process has the connection.
+    pub(in crate::goodbye) endpoint: Option<EndpointId>,
 }
 
 impl HoldChannels {
-    pub(super) const fn new(ending: oneshot::Sender<HoldEnding>) -> Self {
-        Self { ending: Some(ending), waiters: Some(Vec::new()), until: None }
+    pub(super) const fn new(
+        ending: oneshot::Sender<HoldEnding>,
+        endpoint: Option<EndpointId>,
+    ) -> Self {
+        Self { ending: Some(ending), waiters: Some(Vec::new()), until: None, endpoint }
     }
 
     /// Adds a CONNECT that waits for the end of the hold. `None`: it need not wait any more.

@@ -1,13 +1,15 @@
-//! The entries of the old process of an upgrade. They stay there, and the new process stands in:
-//! it has their keys in its table, and passes on the comebacks that concern them. So neither a
-//! cluster nor a way through the firewall to the old process is needed.
+//! The entries of the old process of an upgrade, until the new one has taken them over. The new
+//! process stands in: it has their keys in its table, and passes on the comebacks that concern them.
+//! In the other direction, it reports the comebacks among the old process's last logins to the tier.
 //!
 //! The link is a socket pair with lines of JSON. The new process attaches one end to the first
 //! message of the hand-over.
 
+use super::RELEASE_TIMEOUT;
 use super::Returns;
-use super::handle::{ComebackRequest, QUEUED_MAX};
+use super::handle::{ComebackRequest, ComebackSource, QUEUED_MAX};
 use super::request::AgedComeback;
+use crate::lossless_queue;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -16,6 +18,7 @@ use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use tidegate_runtime::clock::now;
 use tidegate_tier::wills::table::{EntryNumber, KeyChange, Recognition};
 use tokio::io::{
@@ -23,15 +26,28 @@ use tokio::io::{
 };
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// From the old process. The new one sends a number and an [`AgedComeback`].
+/// From the old process.
 #[derive(Debug, Serialize, Deserialize)]
 enum LinkMessage {
     /// The first of these has all entries.
     Keys(Vec<KeyChange>),
     /// The reply to the comeback with this number.
     Ended(u64, Recognition),
+    /// A numbered comeback, only for a new process that serves this one's connections as records.
+    Comeback(u64, AgedComeback),
+}
+
+/// From the new process.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum SuccessorMessage {
+    /// A numbered comeback.
+    Comeback(u64, AgedComeback),
+    /// The reply to a [`LinkMessage::Comeback`].
+    Ended { ended: u64, recognition: Recognition },
 }
 
 /// One end of the link: a descriptor, or one of the simulation.
@@ -61,24 +77,38 @@ pub struct SuccessorLink {
     returns: Arc<Returns>,
     /// Ends the task, which cancels it when it ends by itself.
     end: CancellationToken,
+    comebacks: mpsc::Sender<ComebackRequest>,
 }
 
 impl SuccessorLink {
-    /// Returns when the new process has ended. From then on, wills are held only if members can
-    /// find this process.
-    pub async fn run(self) {
+    /// The new process has taken over, and is the member. `relays`: it reports comebacks for this
+    /// one, as 0.9.0 does not.
+    pub fn resign(&self, relays: bool) {
+        let returns = &self.returns;
+        returns.state.lock().to_successor = relays.then(|| self.comebacks.clone());
+        returns.holders.store(Arc::default());
+        returns.has_holders.store(relays, Relaxed);
+        returns.membership.leave();
+    }
+
+    /// Returns when the new process has ended. Cancel-safe.
+    pub async fn ended(&self) {
         self.end.cancelled().await;
-        let cluster = self.returns.membership.cluster();
-        if cluster.is_none_or(|cluster| cluster.view().borrow().is_alone()) {
-            self.returns.stop_holding();
-        }
+    }
+
+    /// This process has no login left, and its instance has all holds. So it is no way to a still
+    /// older process either.
+    pub fn close(self) {
+        self.returns.unlink_predecessor();
     }
 }
 
 impl Drop for SuccessorLink {
     fn drop(&mut self) {
         self.end.cancel();
-        self.returns.state.lock().table.record_changes(false);
+        let mut state = self.returns.state.lock();
+        state.table.record_changes(false);
+        state.to_successor = None;
     }
 }
 
@@ -89,12 +119,13 @@ impl Returns {
         let returns = Arc::clone(self);
         let tasks = self.tasks.group();
         let guard = tasks.end.clone().drop_guard();
+        let (comebacks, requests) = mpsc::channel(QUEUED_MAX);
         tasks.spawn(async move {
             // Any error means that the other process has ended.
-            drop(serve_successor(&returns, socket).await);
+            drop(serve_successor(&returns, socket, requests).await);
             drop(guard);
         });
-        SuccessorLink { returns: Arc::clone(self), end: tasks.end }
+        SuccessorLink { returns: Arc::clone(self), end: tasks.end, comebacks }
     }
 
     /// Stands in for the holds of the old process, until it ends. The result is ready when their
@@ -110,6 +141,21 @@ impl Returns {
     /// Whether this process stands in for an older one, which may still close and hold connections.
     pub fn has_predecessor(&self) -> bool {
         self.state.lock().to_predecessor.is_some()
+    }
+
+    /// Reports a login of the old process like one of this process.
+    async fn report_for_predecessor(&self, aged: AgedComeback) -> Recognition {
+        let (source, comeback, at) = (ComebackSource::Predecessor, aged.0, aged.at());
+        let mut release = self.report_from(source, comeback, at);
+        // The old process reports the topic by itself, if no hold knows the id.
+        let report = async {
+            match comeback.keys.id {
+                Some(_) => release.ended().await,
+                None => self.complete_from(source, &mut release, comeback, at).await,
+            }
+        };
+        drop(timeout(RELEASE_TIMEOUT, report).await);
+        release.into_recognition()
     }
 
     /// Ends the link to the old process.
@@ -154,20 +200,34 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), message: impl Serialize) -
     writer.write_all(&line).await
 }
 
-async fn serve_successor(returns: &Returns, socket: impl LinkSocket) -> io::Result<()> {
+async fn serve_successor(
+    returns: &Returns,
+    socket: impl LinkSocket,
+    mut requests: mpsc::Receiver<ComebackRequest>,
+) -> io::Result<()> {
     let (mut lines, mut writer) = open(socket)?;
-    let mut releases = FuturesUnordered::new();
+    let (mut releases, mut waiting, mut sent) = (FuturesUnordered::new(), HashMap::new(), 0);
     returns.signals.for_successor.notify_one();
     loop {
         let message = tokio::select! {
             biased;
             () = returns.signals.for_successor.notified() => LinkMessage::Keys(returns.state.lock().table.take_changes()),
             Some(ended) = releases.next() => ended,
-            received = receive::<(u64, AgedComeback)>(&mut lines) => {
-                let (number, comeback) = received?;
-                releases.push(async move {
-                    LinkMessage::Ended(number, returns.receive(vec![comeback]).await.pop().unwrap_or_default())
-                });
+            Some(ComebackRequest { comeback, at, reply }) = requests.recv() => {
+                sent += 1;
+                waiting.insert(sent, reply);
+                LinkMessage::Comeback(sent, AgedComeback::new(comeback, at))
+            }
+            received = receive(&mut lines) => {
+                match received? {
+                    SuccessorMessage::Comeback(number, comeback) => releases.push(async move {
+                        LinkMessage::Ended(number, returns.receive(vec![comeback]).await.pop().unwrap_or_default())
+                    }),
+                    SuccessorMessage::Ended { ended, recognition } => {
+                        // The client may have stopped waiting.
+                        waiting.remove(&ended).and_then(|reply| reply.send(recognition).ok());
+                    }
+                }
                 continue;
             }
         };
@@ -186,18 +246,26 @@ async fn follow_predecessor(
     };
     let (waiting, mut entries, mut synced) =
         (Mutex::new(HashMap::new()), HashMap::new(), Some(synced));
+    let (replies, mut due) = lossless_queue();
     let write = async {
         let mut number = 0_u64;
-        while let Some(request) = requests.recv().await {
-            if request.is_outdated() {
-                continue;
-            }
-            let ComebackRequest { comeback, at, reply } = request;
-            number += 1;
-            waiting.lock().insert(number, reply);
-            send(&mut writer, (number, AgedComeback::new(comeback, at))).await?;
+        loop {
+            let message = tokio::select! {
+                biased;
+                Some(reply) = due.recv() => reply,
+                request = requests.recv() => {
+                    let Some(request) = request else { return io::Result::Ok(()) };
+                    if request.is_outdated() {
+                        continue;
+                    }
+                    let ComebackRequest { comeback, at, reply } = request;
+                    number += 1;
+                    waiting.lock().insert(number, reply);
+                    SuccessorMessage::Comeback(number, AgedComeback::new(comeback, at))
+                }
+            };
+            send(&mut writer, message).await?;
         }
-        io::Result::Ok(())
     };
     // Reading never waits for writing, so the two processes cannot block each other.
     let read = async {
@@ -212,6 +280,13 @@ async fn follow_predecessor(
                 LinkMessage::Ended(number, recognition) => {
                     // The client may have stopped waiting.
                     waiting.lock().remove(&number).and_then(|reply| reply.send(recognition).ok());
+                }
+                LinkMessage::Comeback(ended, comeback) => {
+                    let (own, replies) = (Arc::clone(&returns), replies.clone());
+                    returns.tasks.spawn(async move {
+                        let recognition = own.report_for_predecessor(comeback).await;
+                        replies.send(SuccessorMessage::Ended { ended, recognition }).ok();
+                    });
                 }
             }
         }

@@ -73,16 +73,13 @@ impl ClientSearch {
     /// Returns when all members have replied, or the silent ones have had their time.
     async fn ask_all(&mut self, membership: &Membership, due_at: Instant) {
         let mut span = FIRST_TIMEOUT;
-        let mut asked_from = None;
+        let mut is_first = true;
         while !self.clients.is_empty()
             && let Some(cluster) = membership.ready_within(PATIENCE).await
         {
             cluster.introduced().await;
-            // After an upgrade, this process has another address, and the replies to the former
-            // one have gone to the new process.
-            let is_first = asked_from.replace(cluster.addr()) != Some(cluster.addr());
             let view = Arc::clone(&cluster.view().borrow());
-            let mut silent = members_to_ask(&view, is_first);
+            let mut silent = members_to_ask(&view, std::mem::take(&mut is_first));
             silent.retain(|addr| !self.has_reply(*addr));
             if silent.is_empty() {
                 break;

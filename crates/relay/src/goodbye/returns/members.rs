@@ -146,6 +146,11 @@ async fn send_batch(
     let patience = if holder.is_responsive { RELEASE_TIMEOUT } else { Duration::ZERO };
     let cluster = returns.membership.ready_within(patience).await;
     requests.retain(|request| !request.is_outdated());
+    // These have waited while a new process took over.
+    let to_successor = returns.state.lock().to_successor.clone();
+    if let Some(to_successor) = to_successor {
+        requests.drain(..).for_each(|request| drop(to_successor.try_send(request)));
+    }
     let reports: Vec<_> = requests.iter().map(|request| (request.comeback, request.at)).collect();
     let Some(cluster) = cluster.filter(|_| holder.is_responsive && !reports.is_empty()) else {
         return reports;

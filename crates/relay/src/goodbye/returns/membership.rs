@@ -1,6 +1,6 @@
 //! The cluster in which the holds query other members. In an upgrade, the old process gives its
-//! socket away and joins again a moment later. Queries wait for that, because without a socket they
-//! would go unanswered, as if no member had anything to say.
+//! socket away, and gets it back if the new one fails. Queries wait for the outcome, because without
+//! a socket they would go unanswered, as if no member had anything to say.
 
 use std::time::Duration;
 use tidegate_gossip::Cluster;
@@ -24,17 +24,22 @@ impl Membership {
         self.0.send_replace(MembershipState { cluster: Some(cluster), is_suspended: false });
     }
 
-    /// Queries wait until [`Self::join`] or [`Self::resume`].
+    /// Queries wait until [`Self::resume`], or until the new process has taken over.
     pub fn suspend(&self) {
         self.0.send_modify(|state| state.is_suspended = state.cluster.is_some());
     }
 
-    /// The hand-over has failed, or the attempt to join again.
+    /// The hand-over has failed.
     pub fn resume(&self) {
         self.0.send_modify(|state| state.is_suspended = false);
     }
 
-    /// The cluster that was joined last.
+    /// Another process is the member now.
+    pub(super) fn leave(&self) {
+        self.0.send_replace(MembershipState::default());
+    }
+
+    /// The cluster, if this process is a member.
     pub(super) fn cluster(&self) -> Option<Cluster> {
         self.0.borrow().cluster.clone()
     }

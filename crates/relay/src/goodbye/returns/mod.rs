@@ -12,6 +12,7 @@
 
 mod handle;
 mod hold_ends;
+mod hold_news;
 mod link;
 pub(super) mod lookup;
 mod members;
@@ -19,10 +20,11 @@ mod membership;
 mod request;
 mod waiters;
 
-pub(super) use handle::ComebackSource;
+pub(super) use handle::{ComebackSource, ReturnState};
 pub use handle::{PendingRelease, Returns};
 pub(super) use hold_ends::BACKLOG_TIME;
 pub use hold_ends::RELEASE_TIMEOUT;
+pub use hold_news::HoldNews;
 pub use link::{LinkSocket, SuccessorLink};
 pub(super) use lookup::ClientScan;
 pub use lookup::is_just_lost;

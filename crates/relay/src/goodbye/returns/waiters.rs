@@ -62,8 +62,10 @@ impl Returns {
     /// Whether this process or a member may have listed a connection of the client.
     pub(crate) fn may_list(&self, client: WillKey) -> bool {
         let question = LaterConnection::Asks.to_comeback(client);
-        self.holders.load().iter().any(|holder| holder.is_concerned(&question))
-            || self.state.lock().table.find(client).is_some()
+        self.holders.load().iter().any(|holder| holder.is_concerned(&question)) || {
+            let state = self.state.lock();
+            state.to_successor.is_some() || state.table.find(client).is_some()
+        }
     }
 
     /// Sends the news of a connection to the earlier ones of its client. A question is only sent

@@ -16,6 +16,7 @@ use crate::reactor::Side;
 use crate::relay::admission::Admission;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::idle;
+use crate::relay::keeper::messages::RecordChange;
 use crate::relay::kernel::info::{SocketMemory, is_retransmitting};
 use crate::relay::kernel::keepalive::{ProbeStarter, TcpKeepalive, clear_long_user_timeout};
 use crate::relay::kernel::reset_on_close;
@@ -73,6 +74,7 @@ impl Relay {
         let usual = self.broker_keep_alive();
         let before = host.keepalive(usual);
         host.serve(self.broker.socket(), usual, self.probe_starter());
+        self.guard.report(RecordChange::HostSilent(host.is_silent()));
         if host.keepalive(usual) != before {
             self.schedule_turn(Side::Broker);
         }
@@ -148,7 +150,7 @@ impl Relay {
             // sends something.
             self.record_failure(reason, error);
             if self.is_mqtt() {
-                self.slot = None;
+                self.drop_slot();
             }
         }
         for stream in [&self.client, &self.broker] {

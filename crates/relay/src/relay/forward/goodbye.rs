@@ -24,6 +24,7 @@ use crate::relay::admission::Admission;
 use crate::relay::connection::Connection;
 use crate::relay::details::{ConnectionOrigin, Details};
 use crate::relay::identity::NameField;
+use crate::relay::keeper::messages::RecordChange;
 use crate::relay::position::Boundaries;
 use crate::relay::worker_clock::WorkerClock;
 use std::sync::Arc;
@@ -152,6 +153,27 @@ impl Connection {
         reason: CloseReason,
         can_hold: bool,
     ) -> Option<HoldTicket> {
+        let ordered_ms = self.details().will.as_ref().and_then(|will| will.ordered_hold_ms);
+        let (client, span) = match ordered_ms.filter(|_| can_hold) {
+            Some(ms) => {
+                let ordered =
+                    Settings { hold: Duration::from_millis(ms.into()), ..Settings::default() };
+                (self.details().to_hold(&ordered, self.origin())?, ordered.hold)
+            }
+            None => self.decide_hold(goodbyes, reason, can_hold)?,
+        };
+        let endpoint = self.details().endpoint?;
+        goodbyes.holds.expect(&self.origin().pool, client, self.accepted, span, endpoint)
+    }
+
+    /// Begins to wait for the client's session, and decides for how long its will is held. For a
+    /// connection of an old process, its record does so.
+    pub(crate) fn decide_hold(
+        &self,
+        goodbyes: &Goodbyes,
+        reason: CloseReason,
+        can_hold: bool,
+    ) -> Option<(ClosedClient, Duration)> {
         let settings = goodbyes.settings();
         let details = self.details();
         let client = details.to_hold(&settings, self.origin()).filter(|_| can_hold);
@@ -159,18 +181,13 @@ impl Connection {
         let keys = details.keys(self.origin());
         let session = details.endpoint.filter(|_| is_awaited && keys.id.is_some());
         drop(details);
-        if let Some(endpoint) = session {
-            goodbyes.returns.expect_session(
-                keys,
-                endpoint,
-                self.accepted,
-                return_time(settings.hold),
-            );
+        if let Some(endpoint) = session.filter(|_| !goodbyes.holds.is_mirrored()) {
+            let time = return_time(settings.hold);
+            goodbyes.returns.expect_session(keys, endpoint, self.accepted, time);
         }
-        let pool = &self.origin().pool;
-        let client =
-            client.filter(|_| reason != CloseReason::Drained || goodbyes.holds.admits(pool))?;
-        goodbyes.holds.expect(pool, client, self.accepted, settings.hold)
+        let is_admitted =
+            || reason != CloseReason::Drained || goodbyes.holds.admits(&self.origin().pool);
+        Some((client.filter(|_| is_admitted())?, settings.hold))
     }
 
     /// The client has left: passes its broker's connection to the holds.
@@ -245,7 +262,10 @@ impl Relay {
         };
         let leave_by = notify_at.saturating_add(WorkerClock::ticks(STEP_TIME));
         self.leaving = Some(Box::new(Leaving { notify_at, leave_by, goodbye, has_will, hold }));
-        if self.is_mqtt() {
+        if goodbye == BrokerGoodbye::Hold {
+            // In the instance, the hold has taken a slot of its own.
+            self.guard.report(RecordChange::SlotReleased);
+        } else if self.is_mqtt() {
             self.release_slot();
         }
         // After `first_check`, the connection is polled in every tick.

@@ -13,6 +13,7 @@ mod direction;
 pub(super) mod framing;
 mod gate;
 pub(super) mod goodbye;
+mod kept;
 mod kernel_buffers;
 pub(super) mod layers;
 pub(super) mod packets;
@@ -29,7 +30,7 @@ use super::guard::ConnectionGuard;
 use super::idle::IdleTimeouts;
 use super::kernel::info::TransferInfo;
 use super::kernel::reset_on_close;
-use super::migration::{MigratedConnection, Sockets};
+use super::migration::{MigratedConnection, MigrationGuard, Sockets};
 use super::position::{Boundaries, DisconnectHint, RelayPosition};
 use crate::goodbye::PartingConnection;
 use dead_peers::DeadPeerWatch;
@@ -247,11 +248,12 @@ impl Relay {
         );
         state.details.is_sharing |= self.down.has_messages();
         state.counts_for = admitted.map(Admission::counts_for).unwrap_or_default();
+        let registry = &self.guard.context.registry;
         let migrated = MigratedConnection {
             state,
             sockets: Sockets { client: client_copy, broker: broker_copy },
             slot,
-            counted: Some(self.guard.context.registry.count_migrating()),
+            counted: Some(MigrationGuard::new(&registry.open, registry.reports.get(), connection)),
         };
         if let Some(back) = self.guard.migrate(migrated) {
             self.slot = Some(back.slot);
@@ -434,7 +436,7 @@ impl Relay {
     /// The connection no longer counts at its broker, unless it is going to be held.
     fn release_slot(&mut self) {
         if self.goodbye() != BrokerGoodbye::Hold {
-            self.slot = None;
+            self.drop_slot();
         }
     }
 

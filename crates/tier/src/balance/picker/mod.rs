@@ -4,6 +4,7 @@
 //! allocates only to grow buffers that it reuses, unless it has to place the waiting clients of
 //! other members first (`placement::expect_claims`).
 
+mod adoption;
 mod choice;
 
 use super::claims::{ClaimedClients, DueClaim};
@@ -55,6 +56,8 @@ pub struct Picker {
     /// For [`Strategy::OwnZone`].
     zone: Option<OwnZone>,
     peak: rendezvous::Peak,
+    /// See [`Picker::freeze`].
+    is_frozen: bool,
     rng: fastrand::Rng,
 }
 
@@ -102,6 +105,7 @@ impl Picker {
             retry_budget: RetryBudget::default(),
             review_at: f64::INFINITY,
             peak: rendezvous::Peak::default(),
+            is_frozen: false,
             rng: fastrand::Rng::with_seed(seed),
         };
         picker.configure_zone();
@@ -438,12 +442,6 @@ impl Picker {
         PickContext { there: rows[index].total() as u32, mean: (sum / rows.len() as f64) as f32 }
     }
 
-    /// Counts a connection that another process established to a known endpoint: neither a dispatch
-    /// nor a success.
-    pub fn adopt(&mut self, id: EndpointId) -> Option<SlotKey> {
-        self.table.adopt(id)
-    }
-
     /// The broker accepted the client. Returns the endpoint's eligibility, from which the caller
     /// sees whether a trial is passed.
     pub fn established(&mut self, key: SlotKey, now: Instant) -> Eligibility {
@@ -509,18 +507,12 @@ impl Picker {
     /// vanished endpoint.
     pub fn release(&mut self, key: SlotKey, pending: bool) -> bool {
         self.record_peak();
-        self.table.release(key, pending)
+        (pending || !self.is_frozen) && self.table.release(key, pending)
     }
 
     /// The endpoint that a live connection is counted on.
     pub fn endpoint(&self, key: SlotKey) -> EndpointId {
         self.table.row(key).id
-    }
-
-    /// Whether the endpoint of a live connection has reached `max_connections` over the tier.
-    pub fn is_full(&self, key: SlotKey) -> bool {
-        let row = self.table.row(key);
-        row.total_reported() >= row.max_connections
     }
 
     /// Counts an ejection for [`EndpointTraffic::ejections_total`].

@@ -484,6 +484,7 @@ impl PoolState {
         self.apply_standings();
         self.keep_one_usable(now);
         self.rank_newcomers();
+        self.add_adopted(traffic, now, effects);
         self.remove_vanished(traffic, effects);
         effects.notices.extend(self.record_successes(traffic));
         for (id, candidate) in &mut self.candidates {
@@ -558,6 +559,19 @@ impl PoolState {
             if candidate.would_be_usable(&self.drains) {
                 candidate.outlier.readmit("nothing else is left to use", now);
             }
+        }
+    }
+
+    /// An earlier process may have connections to a broker that this one has never discovered.
+    fn add_adopted(&mut self, traffic: &[EndpointTraffic], now: Instant, effects: &mut Effects) {
+        for EndpointTraffic { id, .. } in traffic.iter().filter(|one| !one.listed && one.own > 0) {
+            self.candidates.entry(*id).or_insert_with(|| {
+                effects.changed = true;
+                let set = self.overrides.get(id).copied().unwrap_or_default();
+                let mut candidate = Candidate::new(Target::plain(*id), set, now);
+                candidate.vanished = true;
+                candidate
+            });
         }
     }
 

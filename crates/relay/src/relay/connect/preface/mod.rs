@@ -90,7 +90,7 @@ pub(crate) async fn read(
     // Check the revocation lists again. A handshake is verified with the lists of its beginning,
     // and a client can draw it out. Until here it had no client id, so `kick` would miss it.
     if let Some(store) = &context.tls
-        && client.stream.tls().is_some_and(|tls| store.revokes(tls))
+        && client.stream.tls().is_some_and(|tls| store.revokes(tls.certificates()))
     {
         return Err(CloseReason::Revoked.into());
     }

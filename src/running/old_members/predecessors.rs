@@ -1,5 +1,5 @@
-//! Keeps track of the processes that this one has replaced, directly or through others, so that a
-//! command can name those that it does not reach.
+//! Keeps track of the processes of 0.9.0 that this one has replaced, directly or through others, so
+//! that a command can name those that it does not reach.
 //!
 //! An old process takes no part in this, because it may be suspended or cut off. The kernel reports
 //! its end through a pidfd, which also rules out that its process id is mistaken for a later one.
@@ -7,7 +7,7 @@
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
@@ -32,10 +32,11 @@ struct State {
 }
 
 impl Predecessors {
-    /// Begins to watch these processes, the oldest first.
-    pub(crate) fn inherit(&self, predecessors: Vec<Predecessor>) {
+    /// Begins to watch these processes, the oldest first. `is_linked`: this process has replaced
+    /// the last of them.
+    pub(crate) fn inherit(&self, predecessors: Vec<Predecessor>, is_linked: bool) {
         let mut state = self.0.lock();
-        state.is_linked = true;
+        state.is_linked = is_linked;
         state.count = predecessors.len();
         for predecessor in predecessors {
             let pid = predecessor.pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
@@ -46,6 +47,15 @@ impl Predecessors {
                 Some(Err(_)) | None => {
                     state.watched.push((Predecessor { pid: None, ..predecessor }, None));
                 }
+            }
+        }
+    }
+
+    /// Sends SIGTERM to each that can be signalled from here, and has got none yet.
+    pub(crate) fn retire(&self) {
+        for (predecessor, pidfd) in &mut self.0.lock().watched {
+            if let Some(pidfd) = pidfd.as_ref().filter(|_| !predecessor.is_signalled) {
+                predecessor.is_signalled = pidfd_send_signal(pidfd, Signal::TERM).is_ok();
             }
         }
     }
@@ -107,8 +117,8 @@ mod tests {
     #[test]
     fn a_process_in_another_container_runs_while_its_link_is_open() {
         let predecessors = Predecessors::default();
-        let earlier = Predecessor { pid: None, port: Some(1) };
-        predecessors.inherit(vec![earlier, Predecessor::default()]);
+        let earlier = Predecessor { pid: None, port: Some(1), ..Predecessor::default() };
+        predecessors.inherit(vec![earlier, Predecessor::default()], true);
         assert_eq!(predecessors.running(None), [Predecessor::default()]);
         predecessors.record_unlinked();
         assert_eq!(predecessors.running(None), []);

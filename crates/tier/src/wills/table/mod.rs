@@ -1,9 +1,10 @@
 //! The closed clients that one process waits for, over all pools: held wills, kept sessions on a
 //! broker that is being emptied, and the clients that a braked job has moved. The table also lists
 //! the connections that wait for a broker, for [`crate::joining::order`].
-//!
-//! During an upgrade, the table also has the keys of the old process's entries, so that members and
-//! clients find those here.
+
+mod upgrade;
+
+pub use upgrade::{AwaitedSession, KeyChange, RunningHold};
 
 use super::filter::{FilterKey, KeyFilter, KeyFilterBuilder};
 use super::load::HoldShare;
@@ -124,15 +125,6 @@ pub struct ComebackEffects {
     pub superseded: Vec<EntryNumber>,
     /// The old process has to be informed.
     pub concerns_predecessor: bool,
-}
-
-/// A change of the keys, for the next process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KeyChange {
-    /// An entry was added, with these keys.
-    Added(EntryNumber, ClientKeys),
-    /// An entry was removed.
-    Removed(EntryNumber),
 }
 
 #[derive(Debug)]
@@ -292,16 +284,6 @@ impl WillTable {
     /// What has become of moved clients since the last call.
     pub fn take_moves(&mut self) -> Vec<MoveOutcome> {
         std::mem::take(&mut self.moves)
-    }
-
-    /// Adds the keys of an entry of the old process. They stay until [`Self::finish`].
-    pub fn add_predecessor(&mut self, keys: ClientKeys) -> EntryNumber {
-        self.insert(Entry {
-            keys,
-            connected_at: None,
-            closed_at: None,
-            kind: EntryKind::Predecessor,
-        })
     }
 
     fn insert(&mut self, entry: Entry) -> EntryNumber {
@@ -605,24 +587,8 @@ impl WillTable {
         self.sessions.away(broker, now)
     }
 
-    /// Whether a client with a kept session still has time to come back.
-    pub fn awaits_sessions(&self, now: Instant) -> bool {
-        self.sessions.awaits_any(now)
-    }
-
     /// The filter for other members.
     pub fn key_filter(&mut self) -> KeyFilter {
         self.keys.filter()
-    }
-
-    /// Starts or stops recording changes. A start records all entries as added.
-    pub fn record_changes(&mut self, is_on: bool) {
-        let all = self.entries.iter().map(|(number, entry)| KeyChange::Added(*number, entry.keys));
-        self.changes = is_on.then(|| all.collect());
-    }
-
-    /// The changes since the last call.
-    pub fn take_changes(&mut self) -> Vec<KeyChange> {
-        self.changes.as_mut().map(std::mem::take).unwrap_or_default()
     }
 }
