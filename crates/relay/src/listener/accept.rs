@@ -87,7 +87,10 @@ impl AcceptLoop {
                     contexts[self.dispatcher.worker].tallies.accept_errors.add(1);
                     drop(contexts);
                     if let Some(wait) = retry_delay(&error, &mut backoff, &mut random) {
-                        shortage.record_failure(&self.dispatcher, &error);
+                        // Linux also reports it for an empty queue, where no accept would end it.
+                        if is_readable(&self.queue.socket) {
+                            shortage.record_failure(&self.dispatcher, &error);
+                        }
                         tokio::select! {
                             () = &mut stopped => break,
                             () = self.queue.background.sleep(wait) => {}
