@@ -162,12 +162,14 @@ impl Control {
         let lifecycle = assembly.lifecycle(&tier, &closer);
         let mut upgrader = assembly.upgrader(link, &tier, Arc::clone(&closer));
         // Before the first accept: banned clients already wait in the queues of inherited sockets.
-        assembly.bans(&tier, Arc::clone(&closer)).start(&closer.tasks);
+        let bans = assembly.bans(&tier, Arc::clone(&closer));
+        bans.enforce_known();
         let mut listeners = self.listeners;
         listeners.commit(self.prepared, &self.config, &pools);
         let records =
             kept.map(|kept| kept.serve(&listeners, &pools, &closer, channels.active.subscribe()));
         let record_thread = records.transpose().map_err(StartError::Thread)?;
+        bans.start(&closer.tasks);
         if let Some(cluster) = tier.cluster() {
             serve_members(cluster, &api, &cluster_tasks).await;
             tasks.spawn(old_members::reload(cluster));
@@ -179,19 +181,15 @@ impl Control {
         listeners.store_in_systemd();
         let reload_socket =
             path.as_ref().and_then(|_| ReloadSocket::open(&channels.reloads, &tasks));
-        let handles_signals = path.is_some();
+        let (handles_signals, settings) = (path.is_some(), admin.handle.shared_settings());
+        let files = FileWatch::new(assembly.listeners, pools.clone(), settings, loads);
         let reloader = Reloader {
             path,
             phase: self.phase.subscribe(),
             active_config: channels.active,
             drift: channels.drift,
             limits: self.limits,
-            files: FileWatch::new(
-                assembly.listeners,
-                pools.clone(),
-                admin.handle.shared_settings(),
-                loads,
-            ),
+            files,
             pools,
             pool_deps: assembly.pool_deps,
             tier,

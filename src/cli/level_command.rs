@@ -3,6 +3,7 @@
 use super::absent::require_all;
 use super::api_client::{ApiResponse, Client};
 use super::closing_notes::{note_wills, warn_of_rate};
+use super::old_processes::require_reached;
 use super::output::{
     affinity_line, instance_level_lines, kick_lines, left_out_lines, level_line, plain,
     reassigned_line, span,
@@ -283,12 +284,12 @@ fn failure_of(jobs: &[JobView]) -> Option<String> {
         .then(|| format!("{unserved} of {closed} closed clients were denied or got no broker"))
 }
 
-/// Fails if a member was not reached. A dry run announces that.
+/// Fails if a member or an old process was not reached. A dry run announces that.
 fn conclude(client: &Client, answers: &[MemberCountView], is_dry_run: bool) -> anyhow::Result<()> {
     if answers.iter().any(|member| member.connections > 0) {
         note_wills(client);
     }
-    match require_all(client, answers) {
+    match require_all(client, answers).and_then(|()| require_reached(client, answers)) {
         Err(error) if is_dry_run => {
             eprint_line(&format!("warning: the run would fail: {error}"));
             Ok(())

@@ -1,4 +1,4 @@
-//! Makes `kick`, `ban` and `empty` fail if they have missed the old process of an upgrade. That may
+//! Makes the commands that close clients fail if they have missed the old process of an upgrade. That may
 //! run for weeks, so a reported success would be wrong for as long.
 
 use super::api_client::Client;

@@ -18,17 +18,17 @@ impl Closer {
     pub(crate) fn drain(self: &Arc<Self>, stop: Stop, others_serve: bool) -> DropGuard {
         if !others_serve {
             // The clients have nowhere to go, so a slower stop would only delay the restart.
-            return self.close_all(JobCause::Drain, stop.pace(now()), AdmissionRule::Ignore);
+            return self.close_all(stop.pace(now()), AdmissionRule::Ignore);
         }
         let time = time_for_admission(stop.time, stop.hold);
-        self.check_time(JobCause::Drain, time);
-        self.close_all(JobCause::Drain, stop.pace(now()), AdmissionRule::FinishBy(now() + time))
+        self.check_time(time);
+        self.close_all(stop.pace(now()), AdmissionRule::FinishBy(now() + time))
     }
 
     /// The check visits all connections, so it runs on the closer's thread.
-    fn check_time(self: &Arc<Self>, cause: JobCause, time: Duration) {
+    fn check_time(self: &Arc<Self>, time: Duration) {
         let closer = Arc::clone(self);
-        self.tasks.spawn(async move { closer.warn_of_wills(cause, time) });
+        self.tasks.spawn(async move { closer.warn_of_wills(JobCause::Drain, time) });
     }
 
     /// Warns if a stop or an upgrade has too little `time` to close all connections within
@@ -61,16 +61,11 @@ impl Closer {
     }
 
     /// The job ends when the result is dropped.
-    fn close_all(
-        self: &Arc<Self>,
-        cause: JobCause,
-        pace: JobPace,
-        admission: AdmissionRule,
-    ) -> DropGuard {
+    fn close_all(self: &Arc<Self>, pace: JobPace, admission: AdmissionRule) -> DropGuard {
         let end = CancellationToken::new();
         let guard = end.clone().drop_guard();
         let job = CloseJob {
-            key: JobKey::new(cause),
+            key: JobKey::new(JobCause::Drain),
             selection: Selection::Repeated(Selector::Matching(Box::new(|_| true))),
             pace,
             admission,

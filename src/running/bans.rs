@@ -77,11 +77,15 @@ fn automatic(network: Network, lasts: Option<Duration>, reason: String) -> Order
 }
 
 impl Bans {
-    /// Starts applying the tier's bans, and requesting automatic ones. The known bans are in force
-    /// when this returns.
-    pub(crate) fn start(self, tasks: &Tasks) {
+    /// Makes the listeners refuse the clients that are banned now.
+    pub(crate) fn enforce_known(&self) {
         self.enforce(&self.tier.orders.now().bans, &[]);
         name_bans::enforce(&self.tier.orders.now().name_bans, &self.worker_slots);
+    }
+
+    /// Starts applying the tier's bans, and requesting automatic ones. That closes connections, so
+    /// all listeners have to be there, with their exemptions.
+    pub(crate) fn start(self, tasks: &Tasks) {
         tasks.spawn(async move {
             let close = |names| (self.close_banned)(BannedClients::Names(names));
             let follow_names = name_bans::follow(&self.tier.orders, &self.worker_slots, close);

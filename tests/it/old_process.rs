@@ -221,6 +221,57 @@ async fn a_revocation_list_that_is_added_later_closes_the_clients_of_old_process
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn upgrades_close_no_client_that_is_exempt_from_a_ban() {
+    let broker = broker().await;
+    let mut site = Site::start(&[&broker], |_| {}).await;
+    site.tier.folder().write("allowed", "127.0.0.0/8");
+    site.reload_with("protocol", "allow_file = 'allowed'\nprotocol").await;
+    let mut clients = site.connect(1..=2).await;
+    site.run(&["ban", "127.0.0.0/8"]).await;
+    site.reload_with("'devices'", "'renamed'").await;
+    for _ in 0..3 {
+        site.upgrade().await;
+        let jobs = async || site.tier.json(0, "/api/v1/closing").await["jobs"].take();
+        wait::for_value("the ban has seen all", jobs, |jobs| *jobs == json!([])).await;
+        assert_served(&mut clients).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_order_waits_for_a_suspended_old_process_through_an_upgrade() {
+    let broker = broker().await;
+    let mut site = Site::start(&[&broker], without_cluster).await;
+    let mut clients = site.connect(1..=2).await;
+    site.upgrade().await;
+    site.wait_counted(2, 2).await;
+    site.tier.signal(0, Signal::STOP);
+    assert!(!site.tier.output(0, &["kick", "device-1"]).await.status.success());
+    site.upgrade().await;
+    site.tier.signal(0, Signal::CONT);
+    wait_closed(&mut clients[..1]).await;
+    assert_served(&mut clients[1..]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hard_stop_logs_each_client_of_an_old_process_once() {
+    let broker = broker().await;
+    let patient = |text: &mut String| *text = text.replace("grace = \"0s\"", "grace = \"50s\"");
+    let mut site = Site::start(&[&broker], patient).await;
+    let _clients = site.connect(1..=2).await;
+    site.upgrade().await;
+    site.wait_counted(2, 2).await;
+    // Signals that follow each other closely count as one.
+    wait::until("the instance ends", || {
+        site.later[0].signal(Signal::TERM);
+        site.later[0].ended().is_some()
+    })
+    .await;
+    wait::until("the old process ends", || site.tier.has_ended(0)).await;
+    assert_eq!(site.ends().len(), 2);
+    assert!(!site.tier.log(0).contains("connection closed"), "{}", site.tier.log(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_clients_of_an_old_process_count_for_the_limit_of_their_source() {
     let broker = broker().await;
     let limit = "max_connections_per_address = 2\nprotocol";
@@ -297,9 +348,13 @@ async fn commands_at_any_instance_name_a_suspended_old_process_but_not_a_killed_
     site.tier.signal(0, Signal::STOP);
     let (address, pid) = (emptied.addr().to_string(), site.tier.pid(0));
     let name = format!("the old process {pid} of lb-0");
-    for words in
-        [&["kick", "device-1"][..], &["ban", "192.0.2.1"], &["empty", &address], &["retire"]]
-    {
+    for words in [
+        &["kick", "device-1"][..],
+        &["ban", "192.0.2.1"],
+        &["level", "--rules"],
+        &["empty", &address],
+        &["retire"],
+    ] {
         let output = site.tier.output(1, words).await;
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(error.contains(&name) && error.contains("SIGKILL"), "{words:?}: {output:?}");

@@ -29,6 +29,8 @@ pub(crate) struct Replaced {
     /// The socket to the instance, and the counters that it has. `None`: the new process is of
     /// 0.9.0, which serves no old one.
     pub(super) instance: Option<(OwnedFd, Vec<NamedCounter>)>,
+    /// How many there are, with this one. Without an instance, they share `drain.rate`.
+    pub(super) old_processes: u32,
 }
 
 impl Replaced {
@@ -40,6 +42,7 @@ impl Replaced {
         signal: impl Future<Output = ()>,
     ) {
         let goodbyes = &listeners.goodbyes;
+        let drain_rate = || reloader.active_config.borrow().config.drain.rate;
         if let Some((socket, counted)) = self.instance.take() {
             let parts = KeepingParts {
                 workers: listeners.workers.slots.clone(),
@@ -50,15 +53,16 @@ impl Replaced {
                 counted,
             };
             match Keeping::begin(socket, parts) {
-                Ok(keeping) => {
-                    if self.keep(keeping, listeners, reloader, signal).await != KeepingEnd::Lost {
-                        return;
-                    }
-                }
+                Ok(keeping) => match self.keep(keeping, listeners, reloader, signal).await {
+                    KeepingEnd::Finished => return,
+                    KeepingEnd::Exit => return finish_partings(listeners).await,
+                    KeepingEnd::Lost => {}
+                },
                 Err(error) => tracing::error!(%error, "cannot work for the new process"),
             }
             goodbyes.returns.stop_holding();
-            return close_all(listeners, reloader).await;
+            self.sender.stop().await;
+            return close_all(listeners, drain_rate()).await;
         }
         self.sender.move_all().await;
         let hold_while_linked = async {
@@ -68,7 +72,7 @@ impl Replaced {
             goodbyes.returns.stop_holding();
         };
         tokio::select! {
-            () = close_all(listeners, reloader) => {}
+            () = close_all(listeners, (drain_rate() / self.old_processes).max(1)) => {}
             ((), ()) = async { tokio::join!(self.sender.run(), hold_while_linked) } => {}
         }
     }
@@ -116,11 +120,18 @@ fn configure(listeners: &ListenerSet, reloader: &Reloader, settings: KeeperSetti
     reloader.active_config.send_replace(ActiveConfig::new(&config, running.digest));
 }
 
-/// Closes all connections at `drain.rate`, and waits for their brokers and holds.
-async fn close_all(listeners: &ListenerSet, reloader: &Reloader) {
+/// After a stop that has closed all clients in time, their brokers may close first.
+async fn finish_partings(listeners: &ListenerSet) {
+    let is_empty = listeners.workers.slots.iter().all(|slot| slot.registry.open() == 0);
+    while is_empty && listeners.goodbyes.partings.is_any() {
+        sleep(STEP).await;
+    }
+}
+
+/// Closes all connections at this rate, and waits for their brokers and holds.
+async fn close_all(listeners: &ListenerSet, rate: u32) {
     let (workers, goodbyes) = (&listeners.workers.slots, &listeners.goodbyes);
     let open = || workers.iter().map(|slot| slot.registry.open()).sum::<usize>();
-    let rate = reloader.active_config.borrow().config.drain.rate;
     if open() > 0 {
         tracing::warn!(
             connections = open(),

@@ -56,6 +56,8 @@ impl Predecessors {
         for (predecessor, pidfd) in &mut self.0.lock().watched {
             if let Some(pidfd) = pidfd.as_ref().filter(|_| !predecessor.is_signalled) {
                 predecessor.is_signalled = pidfd_send_signal(pidfd, Signal::TERM).is_ok();
+                // Without a cluster, nobody would notice that it is suspended.
+                pidfd_send_signal(pidfd, Signal::CONT).ok();
             }
         }
     }

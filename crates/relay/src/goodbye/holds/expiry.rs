@@ -156,8 +156,9 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
             sleep_until(due_at.into()).await;
         }
         // If a new process has taken over meanwhile, no member was asked. That one asks again.
-        let is_mirrored = returns.state.lock().holds.mirror.is_some();
-        if !is_mirrored && let Some(pool) = returns.end_hold(number, HoldEnding::Will) {
+        if !returns.has_serving_successor()
+            && let Some(pool) = returns.end_hold(number, HoldEnding::Will)
+        {
             *published.entry(pool).or_insert(0_u64) += 1;
         }
     }

@@ -80,6 +80,14 @@ pub struct SuccessorLink {
     comebacks: mpsc::Sender<ComebackRequest>,
 }
 
+impl Returns {
+    /// Whether a new process has taken over that decides about the holds of this one.
+    pub(in crate::goodbye) fn has_serving_successor(&self) -> bool {
+        let state = self.state.lock();
+        state.to_successor.is_some() || state.holds.mirror.is_some()
+    }
+}
+
 impl SuccessorLink {
     /// The new process has taken over, and is the member. `relays`: it reports comebacks for this
     /// one, as 0.9.0 does not.

@@ -91,7 +91,8 @@ pub(in crate::relay) enum FromKeeper {
     Stalled {
         ids: Vec<u64>,
     },
-    /// Everything up to the [`ToKeeper::Ask`] with this number has been read and answered.
+    /// Everything up to the [`ToKeeper::Ask`] with this number has been read and answered. The
+    /// number zero answers nothing.
     Answered {
         number: u64,
         resident_bytes: u64,
@@ -152,7 +153,7 @@ pub struct KeeperSettings {
     pub memory_bytes: Option<u64>,
     /// `limits.buffers_max`
     pub buffers_max: Option<usize>,
-    /// `drain.rate`, for the time without an instance.
+    /// The keeper's part of `drain.rate`, for the time without an instance.
     pub drain_rate: u32,
     /// `goodbye.disconnect`
     pub disconnect: bool,

@@ -13,6 +13,7 @@ use crate::relay::connection::Connection;
 use crate::relay::inbox::{Work, WorkerInbox};
 use std::collections::HashMap;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,7 +109,9 @@ pub struct Keeping<A> {
     parts: KeepingParts<A>,
     socket: PacketSocket,
     handle: KeepingHandle,
-    reports: mpsc::UnboundedReceiver<KeeperReport>,
+    /// Stays open until the process ends, unless the instance is lost. Otherwise both would log the
+    /// ends of the connections that are left.
+    reports: ManuallyDrop<mpsc::UnboundedReceiver<KeeperReport>>,
     kept: HashMap<u64, KeptConnection>,
     /// By the address of the connection, which `kept` keeps from being used again.
     ids: HashMap<usize, u64>,
@@ -132,7 +135,7 @@ impl<A: Admission + Send + 'static> Keeping<A> {
             parts,
             socket: PacketSocket::new(socket)?,
             handle: KeepingHandle(sender),
-            reports,
+            reports: ManuallyDrop::new(reports),
             kept: HashMap::new(),
             ids: HashMap::new(),
             last_id: 0,
@@ -202,7 +205,11 @@ impl<A: Admission + Send + 'static> Keeping<A> {
         let is_done =
             self.stage == Stage::Settled && is_empty && holds.held() == 0 && !partings.is_any();
         // Nothing piles up for an instance that does not read.
-        let has_news = self.socket.backlog() > 0 || self.send_totals();
+        let is_backlogged = self.socket.backlog() > 0;
+        let has_news = is_backlogged || self.send_totals();
+        if has_news && !is_backlogged {
+            self.send_memory(0);
+        }
         self.tick_at = Instant::now()
             + match has_news {
                 _ if self.stage != Stage::Settled || self.kept.is_empty() => POLL_INTERVAL,
@@ -366,6 +373,11 @@ impl<A: Admission + Send + 'static> Keeping<A> {
                 self.socket.push(&FromKeeper::Traffic { id: *id, traffic });
             }
         }
+        self.send_memory(number);
+    }
+
+    /// Also answers the question with this number.
+    fn send_memory(&mut self, number: u64) {
         self.socket.push(&FromKeeper::Answered {
             number,
             resident_bytes: ProcessUsage::read().map_or(0, |usage| usage.resident_bytes),

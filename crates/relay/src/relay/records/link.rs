@@ -26,7 +26,7 @@ use tidegate_runtime::close_reason::CloseReason;
 use tidegate_tier::wills::HoldEnding;
 use tokio::sync::mpsc;
 
-/// With so many packets unsent, a keeper gets no further questions, which would be repeated anyway.
+/// With so many packets unsent, a keeper gets no further watches, which would be repeated anyway.
 const BACKLOG_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -70,6 +70,8 @@ pub(super) struct KeeperLink {
     /// The number of the request for the records, until they are complete. The socket may still
     /// have what was meant for the former process.
     awaited: Option<u64>,
+    /// The number of the last question.
+    asked: u64,
 }
 
 impl KeeperLink {
@@ -101,6 +103,7 @@ impl KeeperLink {
             stalled: Vec::new(),
             holds,
             awaited: Some(request),
+            asked: 0,
         })
     }
 
@@ -131,8 +134,9 @@ impl KeeperLink {
             for command in commands.drain(..) {
                 match command {
                     LinkCommand::Woken(key) => self.serve_requests(key),
-                    LinkCommand::Send(ToKeeper::Ask { .. })
-                        if self.socket.backlog() > BACKLOG_MAX && self.is_silent() => {}
+                    LinkCommand::Send(ToKeeper::Ask { number, with_traffic }) => {
+                        self.ask(number, with_traffic);
+                    }
                     LinkCommand::Send(order) => self.socket.push(&order),
                     LinkCommand::PassOn => {
                         self.records
@@ -156,8 +160,12 @@ impl KeeperLink {
         self.host.keepers.0.all.lock().get(&self.number).cloned()
     }
 
-    fn is_silent(&self) -> bool {
-        self.state().is_some_and(|keeper| keeper.is_silent)
+    /// A suspended keeper gets one question. More would fill the socket, which has to take its orders.
+    fn ask(&mut self, number: u64, with_traffic: bool) {
+        if !self.state().is_some_and(|keeper| keeper.is_silent && keeper.answered < self.asked) {
+            self.asked = number;
+            self.socket.push(&ToKeeper::Ask { number, with_traffic });
+        }
     }
 
     /// Updates the list of keepers, without waking those who watch it.

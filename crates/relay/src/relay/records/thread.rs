@@ -65,6 +65,12 @@ impl LinkHost {
         }
     }
 
+    /// Gives each keeper its part of `drain.rate`, beside so many further processes.
+    fn shared(&self, settings: &KeeperSettings, further: usize) -> KeeperSettings {
+        let sharers = u32::try_from(self.keepers.all().len() + further).unwrap_or(u32::MAX);
+        KeeperSettings { drain_rate: settings.drain_rate / sharers.max(1), ..settings.clone() }
+    }
+
     async fn follow(
         self: &Arc<Self>,
         mut commands: mpsc::UnboundedReceiver<Command>,
@@ -78,7 +84,7 @@ impl LinkHost {
         while let Some(command) = commands.recv().await {
             match command {
                 Command::Link(number, socket) => {
-                    match KeeperLink::new(self, number, socket, &settings) {
+                    match KeeperLink::new(self, number, socket, &self.shared(&settings, 0)) {
                         Ok(link) => {
                             links.lock().insert(number, link.commands());
                             tasks.spawn(link.run());
@@ -102,12 +108,14 @@ impl LinkHost {
                 }
                 Command::Configure(changed) => {
                     settings = changed;
-                    tell_all(LinkCommand::Send(ToKeeper::Settings(settings.clone())));
+                    tell_all(LinkCommand::Send(ToKeeper::Settings(self.shared(&settings, 0))));
                 }
                 Command::Ask { number, with_traffic } => {
                     tell_all(LinkCommand::Send(ToKeeper::Ask { number, with_traffic }));
                 }
                 Command::PassOn(reply) => {
+                    // The next process may be of a release that serves none, nor this one.
+                    tell_all(LinkCommand::Send(ToKeeper::Settings(self.shared(&settings, 1))));
                     tell_all(LinkCommand::PassOn);
                     let sockets: BTreeMap<_, _> =
                         tasks.join_all().await.into_iter().flatten().collect();
