@@ -11,6 +11,7 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use std::time::Duration;
 use tidegate_api::closing::{ClosingView, OldProcessView};
+use tidegate_api::orders::MemberCountView;
 use tidegate_tier::members::old_processes::is_old_process;
 use tidegate_tier::members::view::MemberState;
 use tokio::time::Instant;
@@ -44,18 +45,17 @@ pub(super) fn retire(args: &RetireArgs, global: &AdminArgs) -> anyhow::Result<()
     let (mut progress, mut moving_at) = (ProgressLine::new(admin.json), Instant::now());
     loop {
         let tier = client.closing()?;
-        let (stuck, ending) =
-            (stuck(&tier), tier.all_old_processes().filter(|old| obstacle(old).is_none()));
-        let (processes, clients) = ending
-            .fold((0, 0), |(count, sum), old| (count + 1, sum + old.connections.unwrap_or(0)));
-        if processes > 0 {
+        let stuck = stuck(&tier);
+        let ending: Vec<_> =
+            tier.all_old_processes().filter(|old| obstacle(old).is_none()).collect();
+        if !ending.is_empty() {
             moving_at = Instant::now();
-            let why = if clients == 0 { "; waiting for logins and held wills" } else { "" };
-            let left = format!(
-                "{} left in {}{why}",
-                counted(clients, "client"),
-                count_processes(processes)
-            );
+            let processes = count_processes(ending.len() as u64);
+            let left = match ending.iter().map(|old| old.connections).sum() {
+                None => format!("waiting for {processes}"),
+                Some(0) => format!("waiting for the logins and held wills of {processes}"),
+                Some(clients) => format!("{} left in {processes}", counted(clients, "client")),
+            };
             progress.show("", None, &left)?;
         } else if stuck.is_empty() {
             break;
@@ -70,27 +70,26 @@ pub(super) fn retire(args: &RetireArgs, global: &AdminArgs) -> anyhow::Result<()
         std::thread::park_timeout(POLL_INTERVAL);
     }
     progress.end()?;
-    let mut counts = response.view()?.members;
-    counts.retain(|one| !is_old_process(&one.member));
-    let without_order: Vec<_> = counts
-        .iter()
-        .filter(|one| !one.answered && has_answered(&before, &one.member))
-        .map(|one| plain(&one.member))
-        .collect();
-    ensure!(
-        without_order.is_empty(),
-        "the release of {} is too old for this command; upgrade it first",
-        without_order.join(", ")
-    );
-    require_all(&client, &counts)?;
+    let is_counted = before.all_old_processes().all(|old| old.connections.is_some());
+    let outdated = |one: &MemberCountView| !one.answered && has_answered(&before, &one.member);
     admin.show(&response, |result| match before.all_old_processes().count() as u64 {
         0 => "there is no old process".to_owned(),
-        ended => format!(
-            "ended {}, and closed {}",
-            count_processes(ended),
-            counted(result.connections, "connection")
-        ),
-    })
+        ended if is_counted => {
+            let closed = counted(result.connections, "connection");
+            format!("ended {}, and closed {closed}", count_processes(ended))
+        }
+        ended => format!("ended {}", count_processes(ended)),
+    })?;
+    let mut counts = response.view()?.members;
+    counts.retain(|one| !is_old_process(&one.member));
+    let outdated: Vec<_> =
+        counts.iter().filter(|one| outdated(one)).map(|one| plain(&one.member)).collect();
+    ensure!(
+        outdated.is_empty(),
+        "the command has left out {}, whose release is too old for it; upgrade that, and repeat the command",
+        outdated.join(", ")
+    );
+    require_all(&client, &counts)
 }
 
 fn count_processes(count: u64) -> String {
@@ -109,7 +108,7 @@ fn obstacle(old: &OldProcessView) -> Option<&'static str> {
             Some("does not answer: resume it, or end it with SIGKILL")
         }
         OldProcessView { retiring: true, .. } => None,
-        _ => Some("has got no order: end it with SIGTERM on its host"),
+        _ => Some("has got no order: repeat the command, or end it with SIGTERM on its host"),
     }
 }
 

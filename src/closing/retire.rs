@@ -45,7 +45,12 @@ impl Closer {
         let over = self.active_config.borrow().config.instance.handover_drain;
         let over_ms = u64::try_from(over.as_millis()).unwrap_or(u64::MAX);
         // Before that stage, some records stand for connections that are about to move.
-        let swept = self.keepers.all().into_iter().filter(|one| one.stage >= KeeperStage::Swept);
+        // A suspended keeper would later carry out all its orders in one moment.
+        let swept = self
+            .keepers
+            .all()
+            .into_iter()
+            .filter(|one| one.stage >= KeeperStage::Swept && !one.is_silent);
         for info in swept.map(|keeper| keeper.info) {
             let (key, deadline_ms) = if info.is_retiring {
                 // The members share the rate of jobs with the same key.

@@ -253,6 +253,20 @@ async fn an_order_waits_for_a_suspended_old_process_through_an_upgrade() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn retire_gives_a_suspended_old_process_no_orders_to_carry_out_at_once() {
+    let broker = broker().await;
+    let mut site = Site::start(&[&broker], without_cluster).await;
+    let mut clients = site.connect(1..=2).await;
+    site.upgrade().await;
+    site.wait_counted(2, 2).await;
+    site.tier.signal(0, Signal::STOP);
+    assert_eq!(site.tier.output(0, &["retire"]).await.status.code(), Some(1));
+    assert_eq!(site.tier.json(0, "/api/v1/closing").await["jobs"], json!([]));
+    site.tier.signal(0, Signal::CONT);
+    wait_closed(&mut clients).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_hard_stop_logs_each_client_of_an_old_process_once() {
     let broker = broker().await;
     let patient = |text: &mut String| *text = text.replace("grace = \"0s\"", "grace = \"50s\"");

@@ -279,7 +279,11 @@ fn old_process_line(old: &OldProcessView) -> String {
         old.age_s.map(|age_s| format!("replaced {} ago", span(age_s))),
         old.connections.map(|connections| crate::cli::counted(connections, "client")),
         old.retiring.then(|| "retiring".to_owned()),
-        old.silent.then(|| "does not answer".to_owned()),
+        old.silent.then(|| {
+            let is_no_member = old.apart && old.member.is_none();
+            if is_no_member { "only `tidegate retire` reaches it" } else { "does not answer" }
+                .to_owned()
+        }),
     ];
     let facts: Vec<_> = facts.into_iter().flatten().collect();
     format!("{pid}{member}{}{}", if facts.is_empty() { "" } else { ": " }, facts.join(", "))

@@ -179,6 +179,7 @@ impl Keepers {
             for one in self.0.all.lock().values_mut() {
                 if is_awaited(one) && now() >= one.heard_at + PATIENCE {
                     one.is_silent = true;
+                    self.0.changed.send_replace(());
                     tidegate_runtime::warn!(
                         pid = one.info.pid,
                         connections = one.records,
