@@ -12,6 +12,7 @@ use crate::support::wait;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt as _;
 
 const TLS: &str = "tls = { cert = 'server', key = 'server', client_ca = 'ca' }";
 
@@ -472,6 +473,33 @@ async fn level_moves_the_clients_of_an_old_process_to_a_broker_that_was_added_la
     let (output, _back) = tokio::join!(site.run(&["level"]), returning);
     assert!(output.contains("2 connections are being closed, on lb-0"), "{output}");
     assert!(!output.contains("old"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_that_an_old_process_ends_at_the_fallback_is_called_back() {
+    let (main, standby) = (broker().await, broker().await);
+    let fallback = |text: &mut String| {
+        text.push_str(
+            "fallback = 'standby'\nfallback_after = '100ms'\nfallback_return = '100ms'\n",
+        );
+        *text += &["[pools.standby]\nendpoints = ['", &standby.addr().to_string(), "']\n"].concat();
+        *text = text.replace("protocol", "pool = 'brokers'\nprotocol");
+    };
+    let mut site = Site::start(&[&main], fallback).await;
+    let (former, repaired) = (main.addr().to_string(), broker().await);
+    main.stop().await;
+    let mut early = site.connect([1]).await;
+    let config = site.ca.client_config_with(&site.ca.client("late"));
+    let mut late = Dialer::tls(site.tier.mqtt(0), "localhost", config).open().await.unwrap();
+    site.edit(&former, &repaired.addr().to_string());
+    site.upgrade().await;
+    wait_closed(&mut early).await;
+    drop(early);
+    let _back = site.connect([1]).await;
+
+    late.write_all(&Connect::new(Version::V311, "late").bytes()).await.unwrap();
+    let is_closed = |end: &Value| end["client_id"] == "late" && end["pool"] == "standby";
+    wait::for_paced_work("its end", async || site.ends(), |ends| ends.iter().any(is_closed)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

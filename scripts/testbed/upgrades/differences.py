@@ -39,7 +39,7 @@ def facts(value: Any, path: str = "") -> Iterator[str]:
     elif isinstance(value, list):
         for element in value:
             if isinstance(element, dict) and (names := [element[key] for key in NAMING_KEYS if element.get(key)]):
-                yield from facts(element, f"{path}/{PORT_OF_CLIENT.sub('', names[0])}")
+                yield from facts(element, f"{path}/{PORT_OF_CLIENT.sub('', str(names[0]))}")
             else:
                 yield f"{path}: [{', '.join(sorted(fact.removeprefix(path) for fact in facts(element, path)))}]"
     # A counter that is missing has counted nothing.

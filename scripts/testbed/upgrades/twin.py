@@ -113,7 +113,7 @@ class Twin:
 instance = {{ name = "{instance.name}", workers = 1, handover = "handover.sock" }}
 admin = {{ bind = "{instance.host}:{ADMIN_PORT}" }}
 log = {{ format = "json", access = "joins" }}
-drain = {{ delay = "0s", grace = "0s", rate = 1000 }}
+drain = {{ delay = "0s", grace = "0s", rate = 1000, timeout = "5s" }}
 goodbye = {{ hold = "{self._script.hold_s}s" }}
 """
         if len(self.instances) > 1:

@@ -135,6 +135,11 @@ impl Fallback {
         self.times().is_some_and(|times| self.state.lock().calls_back(now(), times))
     }
 
+    /// See [`FallbackState::record_inherited_client`].
+    pub fn record_inherited_client(&self) {
+        self.state.lock().record_inherited_client();
+    }
+
     /// Records whether the other pool could serve clients.
     pub fn set_ready(&self, is_ready: bool) {
         self.is_ready.store(is_ready, Relaxed);

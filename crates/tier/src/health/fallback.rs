@@ -272,6 +272,12 @@ impl FallbackState {
             && self.changed_at.is_some_and(|at| now >= at + times.back_after)
             && !std::mem::replace(&mut self.has_called_back, true)
     }
+
+    /// An old process has a client at the fallback, whose login may have ended after the others
+    /// were called back.
+    pub const fn record_inherited_client(&mut self) {
+        self.has_called_back = false;
+    }
 }
 
 /// Which connections have passed a pool on their way along a chain of fallbacks.

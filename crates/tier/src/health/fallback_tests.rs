@@ -115,6 +115,8 @@ fn clients_go_after_an_outage_and_come_back_after_one_was_served() {
     assert!(!pool.state.calls_back(pool.now, TIMES));
     pool.run(1, &[]);
     assert_eq!([(); 2].map(|()| pool.state.calls_back(pool.now, TIMES)), [true, false]);
+    pool.state.record_inherited_client();
+    assert_eq!([(); 2].map(|()| pool.state.calls_back(pool.now, TIMES)), [true, false]);
 }
 
 #[test]

@@ -308,6 +308,9 @@ impl KeeperLink {
         } else if record.may_be_revoked() {
             connection.request_recheck();
         }
+        if let Some(own) = sent.instead_of.and_then(|pool| parts.places.pool(&pool)) {
+            own.fallback().record_inherited_client();
+        }
         self.ids.insert(connection.waker.key, id);
         self.records.insert(id, record);
         // The jobs of bans and orders go on while this changes.
