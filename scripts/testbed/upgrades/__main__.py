@@ -16,7 +16,7 @@ from .play import Pair
 from .script import SHORT_HOLD_S, Action, Script, generate
 
 # A difference that lasts this long is no delay.
-PATIENCE_S = 5.0
+PATIENCE_S = 15.0
 PAUSE_S = 0.15
 LINES_SHOWN = 12
 

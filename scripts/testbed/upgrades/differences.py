@@ -14,6 +14,7 @@ IGNORED = {
     "probes and gossip": r"/metrics/tidegate_(probe|health|cluster_(?!members)|gossip|dns)",
     "whether the probes of this process have seen a broker up": r"/problems/broker_down/(level|advice)$",
     "problems that count the events of the last seconds": r"/problems/clients_refused/",
+    "the rule of a connection that has moved, if a reload has removed its own": r'/tidegate_rule_clients\{listener="tcp"',
     "jobs that have closed all their clients, and only wait": r"/(jobs|closing)/(empty|removed_pool)/",
     "the old processes themselves": r"old_process",
 }
@@ -48,7 +49,7 @@ def facts(value: Any, path: str = "") -> Iterator[str]:
 
 
 def compared(answers: Any, removed: set[str]) -> Counter[str]:
-    """`removed`: the brokers and rules that a reload has removed. A counter of theirs may begin again at any time."""
+    """`removed`: the pools, brokers and rules that a reload has removed. A counter of theirs may begin again at any time."""
     return Counter(fact for fact in facts(answers) if "_total" not in fact or not any(name in fact for name in removed))
 
 

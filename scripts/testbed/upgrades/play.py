@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -13,13 +14,15 @@ from .script import BROKERS, DEVICES, Action, Script, Step
 from .twin import Settings, Twin
 
 ALL_DEVICES = set(range(DEVICES))
+# A job ends when it has ordered its last close, which may take this long.
+LAST_CLOSE_S = 2.0
 
 
 class Pair:
     def __init__(self, script: Script, folder: Path) -> None:
         self.brokers = Brokers()
         self.twins: list[Twin] = []
-        # The brokers and rules that reloads have removed.
+        # The pools, brokers and rules that reloads have removed.
         self.removed: set[str] = set()
         self._script, self._folder = script, folder
         self._settings, self._authority = Settings(), Authority(folder, "ca")
@@ -88,19 +91,20 @@ class Pair:
                 settings.has_crl = True
             case Action.DENY:
                 self._denied ^= {address_of(step.device % 3 + 3)}
-                (self._folder / "denied.new").write_text("\n".join(["192.0.2.1", *self._denied]))
+                (self._folder / "denied.new").write_text("".join(f"{address}\n" for address in ["192.0.2.1", *self._denied]))
                 (self._folder / "denied.new").rename(self._folder / "denied")
                 settings.has_deny_file = True
             case Action.ROUTE:
                 self.removed.add(f"client_id={settings.routed}")
                 settings.has_spare_pool, settings.routed = True, f"device-?{step.device % 10}"
             case Action.REMOVE_POOL:
-                self.removed |= {f"client_id={settings.routed}", ADDRESSES[SPARE]}
+                self.removed |= {f"client_id={settings.routed}", ADDRESSES[SPARE], 'pool="spare"'}
                 settings.has_spare_pool, settings.routed = False, None
             case Action.REMOVE_BROKER:
                 self.removed.add(ADDRESSES[step.broker])
                 settings.brokers = set(range(BROKERS)) - ({step.broker} if len(settings.brokers) == BROKERS else set())
             case Action.RENAME_LISTENER:
+                self.removed.add(f'listener="tls-{settings.listener_number}",rule')
                 settings.listener_number += 1
         await self._both(Twin.reload)
 
@@ -110,15 +114,19 @@ class Pair:
         async def level(twin: Twin) -> None:
             before = twin.devices.connected
             command = asyncio.ensure_future(twin.command(step.instance, "level", "--rules"))
-            has_job = True
-            while has_job or not command.done():
-                await asyncio.sleep(0.3)
-                has_job = any(job["cause"] == "rules" for job in (await twin.instances[0].get("closing?tier"))["jobs"])
+            busy_at = time.monotonic()
+            while time.monotonic() < busy_at + LAST_CLOSE_S:
+                await asyncio.sleep(0.1)
+                jobs = (await twin.instances[0].get("closing?tier"))["jobs"]
+                if not command.done() or any(job["cause"] == "rules" for job in jobs):
+                    busy_at = time.monotonic()
                 closed = before - twin.devices.connected
                 before -= closed
                 await twin.devices.connect(closed)
 
-        await self._both(level)
+        # Otherwise some cannot, and chance decides who is closed before the job pauses.
+        if not self._denied and not self._script.limits_addresses and all(map(self.brokers.is_running, range(BROKERS))):
+            await self._both(level)
 
     async def _crash_or_start_broker(self, broker: int) -> None:
         if stopped := [each for each in range(BROKERS) if not self.brokers.is_running(each)]:
