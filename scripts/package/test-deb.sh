@@ -2,7 +2,7 @@
 # Builds the Debian package and tests it in a container with systemd: ./scripts/package/test-deb.sh [--binary FILE | --package FILE]
 #
 # Tests installation, start, a message over TLS, sandboxing, reloads, an invalid configuration, a crash, a hang, an upgrade beside needrestart,
-# a stop after an upgrade, remove and purge, and apt from the last release and back. Clients connect during reloads, crashes and upgrades,
+# five upgrades under clients with TLS, a stop after an upgrade, remove and purge, and apt from the last release and back. Clients connect during reloads, crashes and upgrades,
 # and none may be refused. With the files of `init`, the service is killed and stopped under clients with wills.
 # Finally, a new container takes over from an old one. Takes two minutes, and a minute more on the first run, which builds the container's image.
 #
@@ -47,7 +47,7 @@ finish() {
     if [ "$status" -ne 0 ]; then
         within journalctl --no-pager --lines 40 --unit tidegate 2>/dev/null || true
     fi
-    docker rm --force --volumes "$box" "$pod-new" "$pod-old" "$pod" >/dev/null 2>&1 || true
+    docker rm --force --volumes "$box" "$pod"-{1..5} "$pod-new" "$pod-old" "$pod" >/dev/null 2>&1 || true
     docker volume rm "$pod" >/dev/null 2>&1 || true
     rm -rf "$state"
 }
@@ -319,6 +319,48 @@ within kill -0 "$old" 2>/dev/null && fail "the old process still runs"
 docker exec "$box" pkill -TERM -f 'visitors 8883'
 wait "$tls"
 
+# stay CONTAINER NAME CA: connects four clients with TLS, which never reconnect.
+stay() {
+    docker exec "$1" "${visitors[@]}" 8883 --ca "$3" --stay 4 >"$state/$2" &
+    wait_until "clients with TLS that stay" grep -q ready "$state/$2"
+}
+# has_clients COUNT COMMAND...: whether the instance that this command asks has so many.
+has_clients() { [[ $("${@:2}" status --json | tr -d ' \n') == *"\"joined\":$1,"* ]]; }
+# meets_old_processes SIGNAL COMMAND...: the instance has five old processes with four clients each. SIGNAL sends its argument to the oldest.
+meets_old_processes() {
+    local signal=$1
+    shift
+    wait_until "twenty clients" has_clients 20 "$@"
+    [ "$("$@" status | grep -c '^old process .* 4 clients')" = 5 ] || fail "no five old processes: $("$@" status)"
+    "$signal" STOP
+    "$@" kick nobody >"$state/log" 2>&1 && fail "kick succeeds beside a suspended old process"
+    grep -q 'old process' "$state/log" || fail "kick does not name the old process: $(cat "$state/log")"
+    "$signal" CONT
+    wait_until "the answer of the old process" "$@" kick nobody
+    has_clients 20 "$@" || fail "the suspended process has lost clients"
+    "$signal" KILL
+    wait_until "the end of four clients" has_clients 16 "$@"
+    printf '  %s\n' "$("$@" retire | tail -n 1)"
+    has_clients 0 "$@" || fail "retire has left clients"
+}
+step "five upgrades and a failed one close nobody; an old process is suspended and killed, and the others retire"
+oldest=$(main_pid)
+for number in 1 2 3 4 5; do
+    stay "$box" "tls-$number" /etc/tidegate/server.crt
+    old=$(main_pid)
+    within dpkg --install /tidegate.deb >/dev/null
+    wait_until "another process" succeeded "$old"
+done
+new=$(main_pid)
+within sh -c 'printf "\n[drian]\n" >>/etc/tidegate/tidegate.toml && dpkg --install /tidegate.deb' >/dev/null 2>&1
+within sed -i /drian/d /etc/tidegate/tidegate.toml
+signal_oldest() { within kill "-$1" "$oldest"; }
+meets_old_processes signal_oldest within tidegate
+wait_until "one process" within sh -c 'pgrep --count --exact tidegate | grep -qx 1'
+[ "$(main_pid)" = "$new" ] || fail "the end of an old process has restarted the service"
+docker exec "$box" pkill -TERM -f 'visitors 8883'
+wait
+
 # ends_gracefully COMMAND PROCESSES VISITOR...: upgrades under twenty such clients, which leaves so many processes. `systemctl COMMAND`
 # follows without a daemon-reload, after which systemd would treat the new process as its own.
 ends_gracefully() {
@@ -484,16 +526,22 @@ handover = "/run/tidegate/handover.sock"
 [[listeners]]
 bind = "0.0.0.0:1884"
 
+[[listeners]]
+bind = "0.0.0.0:8883"
+tls = { cert = "server.crt", key = "server.key" }
+
 [pools.local]
 endpoints = ["127.0.0.1:1883"]
 TOML
-chmod 0644 "$state/container.toml"
+chmod 0644 "$state/container.toml" "$state"/server.{crt,key}
 docker run --detach --name "$pod" --network none "$image" mosquitto >/dev/null
 docker cp scripts/testbed "$pod:/testbed"
+docker cp "$state/server.crt" "$pod:/server.crt"
 # container NAME: starts a container and waits until its instance is ready.
 container() {
     docker create --name "$pod-$1" --network "container:$pod" --volume "$pod:/run/tidegate" tidegate:test-package >/dev/null
     docker cp "$state/container.toml" "$pod-$1:/etc/tidegate/tidegate.toml"
+    for file in server.crt server.key; do docker cp "$state/$file" "$pod-$1:/etc/tidegate/$file"; done
     docker start "$pod-$1" >/dev/null
     wait_until "the $1 container" sh -c "docker logs $pod-$1 2>&1 | grep -q ' started instance'"
 }
@@ -512,4 +560,17 @@ wait_until "the end of the old container, whose clients have gone over" \
 docker exec "$pod" pkill -TERM -f 'visitors 1884'
 wait "$idle"
 grep -qxF 'harm: {}' "$state/idle" || fail "clients of the old container were cut"
+
+step "containers: five upgrades close nobody; an old one is suspended and killed, and the others retire"
+for number in 1 2 3 4 5; do
+    stay "$pod" "tls-$number" /server.crt
+    container "$number"
+done
+signal_container() { docker kill --signal "$1" "$pod-new" >/dev/null; }
+meets_old_processes signal_container docker exec "$pod-5" /tidegate
+for number in 1 2 3 4; do
+    [ "$(timeout 20 docker wait "$pod-$number")" = 0 ] || fail "a retired container has not exited with 0"
+done
+docker exec "$pod" pkill -TERM -f 'visitors 8883'
+wait
 printf 'the package was installed, run, broken, upgraded and removed\n'
