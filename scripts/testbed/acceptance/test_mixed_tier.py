@@ -225,7 +225,10 @@ async def take_over(site, instance):
     assert all(client.broker is None for client in groups[HELD]), "the takeover took longer than the clients were away"
     await site.all_connected()
     groups |= await add(site, instance, ACCEPTED)
-    await site.tier.kick(AFTER)
+    kick = await call(*site.tier.instances[0].command_line("kick", AFTER))
+    # The release cannot reach an old process of this one, which runs until its holds have ended.
+    is_rollback = site.tier.binary != binary()
+    assert kick.returncode == 0 or (is_rollback and f"no answer from the old process {old.pid}" in kick.stderr), kick
     kicked_at = time.monotonic()
     await old.ended()
     assert old.exit_code == 0
