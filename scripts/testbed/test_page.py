@@ -109,6 +109,13 @@ async def test_it_shows_the_closing_job_of_another_member(site, page, tmp_path):
         command.kill()
 
 
+async def test_it_shows_the_old_process_of_another_member(page):
+    old = {"instance": "lb-0", "pid": 4711, "version": "1.2.3", "age_s": 7200, "connections": 300, "silent": True}
+    await page.route("**/api/v1/closing?tier", lambda route: route.fulfill(json={"jobs": [], "working_old_processes": [old]}))
+    row = page.get_by_role("row").filter(has_text="old process 4711")
+    await expect(row).to_contain_text(re.compile(r"lb-0.*1\.2\.3, replaced 2 h ago, 300 clients, does not answer", re.DOTALL))
+
+
 async def test_a_client_id_with_markup_is_found_and_shown_as_text(page):
     await page.get_by_label("Find a client").fill(f"{MARKUP}7")
     await page.get_by_role("button", name="Why?").first.click()
