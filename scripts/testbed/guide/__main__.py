@@ -19,7 +19,7 @@ from .shell import PageError, Shell, shell
 
 GUIDE = DOCS / "guide"
 # These change nothing. They are repeated until the tier has reached the state that the page shows.
-REPEATABLE = re.compile(r"tidegate (members|pools|name|top|why|clients|drains|bans|level --dry-run)\b|openssl s_client|jq ")
+REPEATABLE = re.compile(r"tidegate (members|status|pools|name|top|why|clients|drains|bans|level --dry-run)\b|openssl s_client|jq ")
 # With --write, a page cannot say what to wait for. The slowest change, a broker that goes down, takes about four seconds.
 SETTLE_S = 8.0
 # Each has a tier of its own, at the same addresses.
