@@ -53,7 +53,7 @@ class Twin:
         process = instance.spawn()
 
         async def serves() -> bool:
-            return '"started"' in process.output() and await instance.is_ready()
+            return '"started"' in process.output() and await instance.is_alive()
 
         await until_ready(f"{instance.name} serves", serves)
 
