@@ -47,7 +47,7 @@ LINES = (
     Line("CPU time of a message, WebSocket over TLS", "qos1-wss", "cpu_us", "µs"),
     Line("CPU time of a connect, plain", "connect-plain", "cpu_us", "µs", "CPU time of a new connection without TLS"),
     Line("the same, with empty brokers", "connect-plain-empty", "cpu_us", "µs"),
-    Line("CPU time of a connect, plain, at 200 a second", "connect-plain-paced", "cpu_us", "µs"),
+    Line("CPU time of a connect, plain, at 200 a second", "connect-plain-paced", "cpu_us", "µs", "the same, at an everyday 200 a second"),
     Line("CPU time of a connect, TLS with X25519, P-256 key", "connect-tls-p256", "cpu_us", "µs", "CPU time of a new connection with TLS"),
     Line("the same, resumed", "connect-tls-resumed", "cpu_us", "µs"),
     Line("the same, RSA-2048 key", "connect-tls-rsa", "cpu_us", "µs"),

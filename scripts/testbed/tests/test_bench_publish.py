@@ -111,6 +111,14 @@ def test_the_readme_has_the_figures_of_the_binary_that_its_command_installs(repo
     assert re.search(r"new connection without TLS \| 1\.\d\d \| 2\.\d\d \|", (repository / "README.md").read_text())
 
 
+def test_the_readme_has_the_everyday_connect_below_the_one_at_full_load(repository: Path) -> None:
+    results = generated()
+    scale(results, "connect-plain-paced", "installed", 2.5)
+    publish(results, repository)
+    rows = r"new connection without TLS \|.*\n\| the same, at an everyday 200 a second \| 1\.\d\d \| 2\.\d\d \| - \|\n"
+    assert re.search(rows, (repository / "README.md").read_text())
+
+
 def test_a_run_without_envoy_has_no_column_for_it(repository: Path) -> None:
     results = generated()
     for row in results.rows.values():
