@@ -1,4 +1,4 @@
-"""The README's uses on a host, and the commands that `tidegate init` prints, with mosquitto and its clients.
+"""The README's tour and its recipes for one host, and the commands that `tidegate init` prints, with mosquitto and its clients.
 
 containers/test_compose.py has the use with Docker Compose.
 """
@@ -14,25 +14,30 @@ from pathlib import Path
 
 import pytest
 
+from ..certificates import Authority
 from ..emqx_node import API_PORT, EmqxNode
 from ..guide import shell as bash
+from ..guide.pages import is_alike, sections
+from ..guide.recipe import Recipe
 from ..instance import binary
 from ..process import run
-from .bed import DNS, REPOSITORY, Bed, eventually, listens
+from .bed import DNS, PROXY, REPOSITORY, Bed, eventually, listens
+from .manual import BROKERS, INSTANCES
+from .pebble import Pebble
 
 COMMANDS_MAX = 6
 # Beside 1883 and the API. A broker on the same host has them on all addresses.
 PORTS_OF_EMQX = (8883, 8083, 8084)
 PORT_OF_PROMETHEUS = 9090
-# The headings of the recipes.
-TRIAL, IMPORT, DISCOVERY = "High availability with DNS round-robin", "Come from HAProxy or NGINX", "Brokers discovered by DNS"
-HAPROXY_CFG = """\
-listen mqtt
-    mode tcp
-    bind *:1883
-    balance leastconn
-    server broker 127.0.0.1:1883 check
-"""
+# The headings of the tour, and of the recipes.
+IMPORT, CERTIFICATE = "From haproxy.cfg to a tier in one command", "One certificate for the whole tier"
+WHY, BAN = "Why is a device offline?", "Lock it out"
+TRIAL, DISCOVERY = "High availability with DNS round-robin", "Brokers discovered by DNS"
+GUIDE_FOR_IMPORTS = "guide/4-haproxy-and-nginx.md"
+# The access rule in the guide's haproxy.cfg allows both.
+DEVICE_ADDRESS, OPERATOR_ADDRESS = "10.0.1.7", "10.0.1.1"
+# The broker notices the lost device after 1.5 keep-alives, and the instance ends the connection 30 s later.
+KEEP_ALIVE_S, ENDED_WITHIN_S = 10, 90
 
 
 @pytest.fixture
@@ -102,8 +107,6 @@ class Reader:
     def __init__(self, shell: bash.Shell, has_emqx: bool) -> None:
         self._shell = shell
         self._has_emqx = has_emqx
-        # The lines that commands and background jobs have printed.
-        self.screen: list[str] = []
 
     def adapted(self, text: str) -> str:
         """Returns a command or a configuration with the edits that the README asks for if the broker is not EMQX."""
@@ -112,13 +115,8 @@ class Reader:
         assert 'delete the line marked "for EMQX"' in section(DISCOVERY)
         return re.sub(r".* # for EMQX: .*\n", "", text).replace(" --emqx", "")
 
-    async def _run(self, command: str) -> tuple[int, list[str]]:
-        status, lines = await self._shell.run(command)
-        self.screen += lines
-        return status, lines
-
     async def type(self, command: str) -> str:
-        status, lines = await self._run(command)
+        status, lines = await self._shell.run(command)
         assert status == 0, (command, lines)
         return "\n".join(lines)
 
@@ -126,11 +124,17 @@ class Reader:
         def matches(result: tuple[int, list[str]]) -> bool:
             return result[0] == 0 and all(re.search(pattern, "\n".join(result[1])) for pattern in patterns)
 
-        await eventually(lambda: self._run(command), matches)
+        await eventually(lambda: self._shell.run(command), matches)
 
-    async def see_published(self, message: str) -> None:
-        """Publishes on the topic of the will, until the recipe's subscriber prints the message."""
-        await eventually(lambda: self._run(f"mosquitto_pub -t sensor/will -m '{message}'"), lambda _: message in self.screen)
+    async def see(self, heading: str, within_s: float = 0) -> None:
+        """Types the commands of a section until they print what it shows."""
+        for command in sections(section(heading))[0].commands:
+
+            def matches(result: tuple[int, list[str]]) -> bool:
+                return (result[0] != 0) == command.must_fail and is_alike(command.output, result[1])
+
+            _, lines = await eventually(lambda: self._shell.run(command.text), matches, within_s)
+            print(f"$ {command.text}", *lines, sep="\n")
 
     async def stop_all(self, command: str) -> None:
         await self.type(command)
@@ -157,38 +161,20 @@ async def reader(bed: Bed, has_namespace: bool, request: pytest.FixtureRequest) 
         yield Reader(shell, has_emqx)
 
 
-async def watch_a_will(reader: Reader, init: str, holds: bool = True) -> None:
-    """Plays the first recipe with the files that this command writes. Without `holds`, it leaves out the line that turns them on."""
-    (first, *start), (*clients, stop, wait, why), (proof, crash, pause, why_again, end) = steps_of(TRIAL)
-    start = [command for command in start if holds or "goodbye.hold" not in command]
-    wills_at_stop = 0 if holds else 1
-    for command in (init, *(command.replace(first.split()[2], init.split()[2]) for command in start)):
+async def fail_over(reader: Reader) -> None:
+    start, (pause, device, stop, wait, why, end) = steps_of(TRIAL)
+    for command in start:
         await reader.type(reader.adapted(command))
     await reader.until("tidegate members", r"(?s)( alive .*){3}")
-    for command in clients:
-        await reader.type(command)
-    await reader.until("tidegate clients --wide", r"sensor .* lb-1 ")
-    await reader.see_published("before the stop")
+    await reader.type(pause)
+    await reader.type(device)
+    await reader.until(why, "sensor from .*, on lb-1")
 
     await reader.type(stop)
     await reader.type(wait)
 
-    await reader.until("tidegate clients --wide", r"sensor .* lb-2 ")
-    await reader.until(why, "lb-2")
-    # The instance has exited, so a will would have come before this message.
-    await reader.see_published("after the stop")
-    assert reader.screen.count("offline") == wills_at_stop
-    assert ('will="held"' in await reader.type(proof)) == holds
-
-    await reader.type(crash)
-    await reader.type(pause)
-
-    await reader.until("tidegate clients --wide", r"sensor .* lb-3 ")
-    await reader.until(why_again, "lb-3")
-    await reader.see_published("after the crash")
-    assert reader.screen.count("offline") == wills_at_stop + 1
+    await reader.until(why, "sensor from .*, on lb-2")
     await reader.stop_all(end)
-    reader.screen.clear()
 
 
 async def serve_tls_by_dns(bed: Bed, reader: Reader, name: str) -> None:
@@ -205,18 +191,61 @@ async def serve_tls_by_dns(bed: Bed, reader: Reader, name: str) -> None:
     await reader.stop_all(stop)
 
 
-async def test_the_recipes_of_the_readme_work_in_a_row_and_show_a_will_only_after_a_crash(bed: Bed, reader: Reader) -> None:
-    bed.write("haproxy.cfg", HAPROXY_CFG)
-    ((on_loopback, on_three_hosts),) = steps_of(IMPORT)
+@pytest.mark.long
+@pytest.mark.timed
+async def test_the_tour_of_the_readme_prints_what_it_shows(bed: Bed, ca: Authority, has_namespace: bool) -> None:
+    if not has_namespace:
+        pytest.skip("the README's addresses need a network namespace")
+    await run("ip", "address", "add", "10.0.0.1/16", "dev", "lo")
+    await run("ip", "route", "add", "local", INSTANCES[2], "dev", "lo", "src", OPERATOR_ADDRESS)
+    await bed.mosquitto(*BROKERS)
+    for host in BROKERS:
+        node = EmqxNode(host, "key:secret")
+        bed.cleanup.callback(node.stop)
+        await node.serve_api(socket.create_server((host, API_PORT)))
+    bed.write("hosts", "".join(f"{host} mqtt.example.com\n" for host in INSTANCES))
+    await bed.dnsmasq("--local=/example.com/")
+    pebble = await Pebble(bed, PROXY).start(f"{DNS}:5353")
+    bed.write("server.pem", bed.read("listener.pem") + bed.read("listener.key")).chmod(0o600)
+    bed.write("haproxy.cfg", Recipe.read(GUIDE_FOR_IMPORTS, "Write the files").blocks("text")[0])
 
-    await watch_a_will(reader, steps_of(TRIAL)[0][0])
-    await watch_a_will(reader, on_loopback)
-    await reader.type(reader.adapted(on_three_hosts))
+    async with bash.shell(bed.folder, Path(os.path.realpath(binary())), bed.write("resolv.conf", f"nameserver {DNS}\n")) as shell:
+        reader = Reader(shell, has_emqx=True)
+        await reader.see(IMPORT)
+        for command in Recipe.read(GUIDE_FOR_IMPORTS, "Start the instances").prompted():
+            await reader.type(command)
+        await reader.until("tidegate members", r"(?s)( alive .*){3}")
+
+        turn_acme_on(bed, pebble)
+        await reader.type("tidegate reload --all")
+        await reader.see(CERTIFICATE, ENDED_WITHIN_S)
+
+        await lose_a_device(bed, reader)
+        await reader.see(WHY, ENDED_WITHIN_S)
+        await reader.see(BAN)
+
+
+def turn_acme_on(bed: Bed, pebble: Pebble) -> None:
+    """Beside the README's lines, the instances need the test CA, and a port 80 of their own on the one host."""
+    for_listener, table = blocks(CERTIFICATE, "text")[0].split("\n", 1)
+    for number, host in enumerate(INSTANCES, 1):
+        file = bed.folder / f"tier/lb-{number}.toml"
+        text, count = re.subn(r"(?m)^cert = .*\nkey = .*", for_listener, file.read_text())
+        assert count == 1, text
+        file.write_text(f'{text}\n{table}bind = "{host}:80"\ndirectory = "{pebble.directory}"\nca_file = "{pebble.ca_file}"\n')
+
+
+async def lose_a_device(bed: Bed, reader: Reader) -> None:
+    options = f"-h {INSTANCES[1]} -A {DEVICE_ADDRESS} -V 5 -i meter-7 -k {KEEP_ALIVE_S} -t commands --will-topic status"
+    bed.start("device", "mosquitto_sub", *options.split())
+    await reader.until("tidegate clients", "meter-7")
+    rules = f"type filter hook input priority 0; ip saddr {DEVICE_ADDRESS} drop; ip daddr {DEVICE_ADDRESS} drop;"
+    await run("nft", f"table ip outage {{ chain input {{ {rules} }}; }}")
+
+
+async def test_the_recipes_of_the_readme_work_in_a_row(bed: Bed, reader: Reader) -> None:
+    await fail_over(reader)
     await serve_tls_by_dns(bed, reader, "tidegate.internal")
-
-
-async def test_without_its_hold_the_first_recipe_shows_a_will_after_the_stop_too(reader: Reader) -> None:
-    await watch_a_will(reader, steps_of(TRIAL)[0][0], holds=False)
 
 
 async def test_the_configuration_of_the_readme_works_by_itself_on_one_host(bed: Bed, reader: Reader) -> None:
@@ -228,13 +257,8 @@ def test_the_examples_of_the_readme_keep_clients_off_an_emqx_that_starts() -> No
     (configuration,) = blocks(DISCOVERY, "toml")
     assert tomllib.loads(configuration)["pools"]["brokers"]["health"]["probe"] == "http"
     for heading in (TRIAL, IMPORT):
-        assert all("--emqx" in command.split() for command in steps_of(heading)[0] if command.startswith("tidegate init"))
-        assert "With another broker, leave out `--emqx`." in section(heading)
-
-
-def test_the_import_of_the_readme_is_the_one_that_the_test_of_the_guide_runs() -> None:
-    ((_, command),) = steps_of(IMPORT)
-    assert f"\n$ {command}\n" in (REPOSITORY / "docs/guide/4-haproxy-and-nginx.md").read_text()
+        assert re.search(r"tidegate init .* --emqx ", section(heading))
+        assert "leave out `--emqx`." in section(heading)
 
 
 async def test_one_instance_leaves_its_port_to_a_broker_on_the_same_host(bed, shell):
