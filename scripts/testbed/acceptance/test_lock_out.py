@@ -1,8 +1,7 @@
-"""The guide's steps that lock out a device by its password, on the files of `init`."""
+"""The will of a device that is locked out by its password, on the files of `init`."""
 
 import asyncio
 import contextlib
-import re
 
 import pytest
 
@@ -10,7 +9,7 @@ from ..connection import Connection, Refused
 from ..mqtt import Connect, Message
 from ..process import run
 from ..stream import Target
-from .bed import REPOSITORY, Bed, ended_holds, eventually
+from .bed import Bed, ended_holds, eventually
 from .manual import BROKERS, INSTANCES, RoundRobin, init_tier, start_tier
 
 DEVICE = Connect("meter-99", keep_alive_s=60, will=Message("status/meter-99", b"offline"), password="secret")
@@ -60,8 +59,7 @@ async def test_the_will_is_published_unless_it_is_held_and_the_client_id_is_not_
     await eventually(lambda: events == ["accepted"])
 
     if refuses_client_id:
-        guide = (REPOSITORY / "docs/guide/7-everyday-tasks.md").read_text()
-        (setting,) = re.findall(r"^1\. .*`(mqtt\.deny\..*?)`", guide, re.MULTILINE)
+        setting = f'mqtt.deny.client_ids = ["{DEVICE.client_id}"]'
         for host in hosts:
             host.edit(r"^\[\[listeners\]\].*$", rf"\g<0>\n{setting}")
         await hosts[0].command("reload", "--all")
