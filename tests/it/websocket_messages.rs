@@ -102,6 +102,8 @@ struct Site {
     admin: SocketAddr,
     broker: TcpListener,
     path: (Transport, Transport),
+    /// What WebSocket clients offer.
+    extension: Option<&'static str>,
     _folder: Folder,
 }
 
@@ -123,7 +125,7 @@ impl Site {
         let running = RunningBinary::start(&file);
         wait::until("it listens", || std::net::TcpStream::connect(admin).is_ok()).await;
         wait::until_async("it is ready", async || get(admin, "/readyz").await.0 == 200).await;
-        Self { running, file, listener, admin, broker, path, _folder: folder }
+        Self { running, file, listener, admin, broker, path, extension: None, _folder: folder }
     }
 
     /// Returns a client that has sent `first`, and the broker's end of its connection.
@@ -135,6 +137,10 @@ impl Site {
             Transport::Ws => {
                 let uri = format!("ws://{}/mqtt", self.listener).parse().unwrap();
                 let request = ClientRequestBuilder::new(uri).with_sub_protocol("mqtt");
+                let request = match self.extension {
+                    Some(name) => request.with_header("sec-websocket-extensions", name),
+                    None => request,
+                };
                 let upgrade = tokio_tungstenite::client_async(request, stream);
                 Peer::Ws(Box::new(in_time("a WebSocket", upgrade).await.unwrap().0))
             }
@@ -271,7 +277,7 @@ async fn a_packet_that_is_larger_than_one_read_is_one_message() {
 }
 
 #[tokio::test]
-async fn a_ping_inside_a_packet_is_answered_after_it() {
+async fn a_first_ping_inside_a_packet_is_answered_after_it() {
     let site = Site::start((Transport::Ws, Transport::Tcp)).await;
     let packet = publish(Version::V311, "a", &[b'x'; 100], 0, 0);
     let (mut client, mut broker) = site.join(Version::V311).await;
@@ -284,6 +290,33 @@ async fn a_ping_inside_a_packet_is_answered_after_it() {
     client.expect(&[packet]).await;
     let pong = in_time("a pong", client.websocket().next()).await;
     assert_eq!(pong.unwrap().unwrap(), Message::Pong("a".into()));
+}
+
+#[tokio::test]
+async fn a_client_that_has_pinged_or_offered_an_extension_gets_pongs_inside_a_packet() {
+    async fn ping(client: &mut Peer) {
+        client.websocket().send(Message::Ping("a".into())).await.unwrap();
+        let pong = in_time("a pong", client.websocket().next()).await;
+        assert_eq!(pong.unwrap().unwrap(), Message::Pong("a".into()));
+    }
+    let mut site = Site::start((Transport::Ws, Transport::Tcp)).await;
+    let mut pinging = site.join(Version::V311).await;
+    ping(&mut pinging.0).await;
+    site.extension = Some("permessage-deflate");
+    let offering = site.join(Version::V311).await;
+    let new = RunningBinary::start_with_log(&site.file, &site.file.with_extension("new"));
+    wait::until("the old process has ended", || site.running.ended().is_some()).await;
+    site.running = new;
+    let packet = publish(Version::V311, "a", &[b'x'; 100], 0, 0);
+    for (mut client, mut broker) in [pinging, offering] {
+        for part in packet[..100].chunks(25) {
+            broker.send(part).await;
+            client.expect_begun(part).await;
+            ping(&mut client).await;
+        }
+        broker.send(&packet[100..]).await;
+        client.expect(&[&packet]).await;
+    }
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ pub struct Frames {
 /// Which end of the WebSocket this side is.
 #[derive(Debug)]
 enum Role {
-    Server { message_bytes_max: u64 },
+    Server { message_bytes_max: u64, sends_fragments: bool },
     Client { masks: fastrand::Rng },
 }
 
@@ -53,7 +53,7 @@ pub struct FramePosition {
 enum SentMessage {
     #[default]
     Complete,
-    /// A client has sent a fragment that is not the last.
+    /// A fragment has been sent that is not the last.
     Fragmented,
     /// A server has sent a part of a frame. Nothing but the rest of its payload can follow.
     InsideFrame(Option<Box<DeferredPong>>),
@@ -127,7 +127,7 @@ pub struct OpenedFrames {
 impl Frames {
     /// For a client's connection. `message_bytes_max` limits a message over all of its frames.
     pub fn server(message_bytes_max: u64) -> Self {
-        Self::new(Role::Server { message_bytes_max })
+        Self::new(Role::Server { message_bytes_max, sends_fragments: false })
     }
 
     /// For a connection to a broker, without a limit for messages. Clients mask their frames with
@@ -144,6 +144,22 @@ impl Frames {
             close_sent: false,
             is_ping_pending: false,
         }
+    }
+
+    /// Lets a server send a large message in fragments, between which it can answer pings.
+    ///
+    /// Paho Java disconnects at a continuation frame, and at all else that it does not use itself.
+    /// So this is for a client that has shown a complete WebSocket library, by offering an
+    /// extension or by a ping.
+    pub const fn allow_fragments(&mut self) {
+        if let Role::Server { sends_fragments, .. } = &mut self.role {
+            *sends_fragments = true;
+        }
+    }
+
+    /// Whether a large message is sent in fragments.
+    pub const fn sends_fragments(&self) -> bool {
+        !matches!(self.role, Role::Server { sends_fragments: false, .. })
     }
 
     /// Whether the peer has ended the connection.
@@ -245,7 +261,7 @@ impl Frames {
             (Opcode::Text, None) => return Err(FrameViolation::Text),
             (Opcode::Continuation | Opcode::Binary, so_far) => {
                 let bytes = so_far.unwrap_or(0).saturating_add(length);
-                if let Role::Server { message_bytes_max } = self.role
+                if let Role::Server { message_bytes_max, .. } = self.role
                     && bytes > message_bytes_max
                 {
                     return Err(FrameViolation::TooBig);
@@ -265,6 +281,7 @@ impl Frames {
             return;
         }
         if kind == FrameKind::Ping {
+            self.allow_fragments();
             match &mut self.at.sent {
                 SentMessage::InsideFrame(pong) => *pong = Some(Box::new(DeferredPong(payload))),
                 _ => self.send_control(Opcode::Pong, &payload, replies),
@@ -310,8 +327,13 @@ impl Frames {
         true
     }
 
+    /// Whether a part of a message has been sent.
+    pub const fn is_inside_message(&self) -> bool {
+        !matches!(self.at.sent, SentMessage::Complete)
+    }
+
     /// Whether a part of a frame has been sent, so that no control frame can be.
-    pub const fn is_inside_frame(&self) -> bool {
+    const fn is_inside_frame(&self) -> bool {
         matches!(self.at.sent, SentMessage::InsideFrame(_))
     }
 
@@ -370,9 +392,9 @@ impl Frames {
 
     /// Describes the frame that begins with this part of a message, if one does.
     ///
-    /// A server sends one frame with the length of the whole message, because Paho Java disconnects
-    /// at a continuation frame. A client sends a fragment for each part (§5.4), as browsers do. A
-    /// planned close can then send a broker its ping and its close frame at any time.
+    /// A client sends a fragment for each part (§5.4), as browsers do. A planned close can then send
+    /// a broker its ping and its close frame at any time. A server sends one frame with the length
+    /// of the whole message, until [`Self::allow_fragments`].
     #[inline]
     fn frame_of_part(&mut self, part_bytes: usize, rest_bytes: usize) -> Option<FrameInfo> {
         let opcode = match self.at.sent {
@@ -380,11 +402,10 @@ impl Frames {
             SentMessage::Fragmented => Opcode::Continuation,
             SentMessage::InsideFrame(_) => return None,
         };
-        Some(match self.role {
-            Role::Server { .. } => self.next_frame(opcode, part_bytes + rest_bytes),
-            Role::Client { .. } => {
-                FrameInfo { fin: rest_bytes == 0, ..self.next_frame(opcode, part_bytes) }
-            }
+        Some(if self.sends_fragments() {
+            FrameInfo { fin: rest_bytes == 0, ..self.next_frame(opcode, part_bytes) }
+        } else {
+            self.next_frame(opcode, part_bytes + rest_bytes)
         })
     }
 
@@ -398,11 +419,15 @@ impl Frames {
                 self.at.sent = SentMessage::Complete;
                 pong
             }
-            (sent, _) => {
-                *sent = match self.role {
-                    _ if rest_bytes == 0 => SentMessage::Complete,
-                    Role::Server { .. } => SentMessage::InsideFrame(None),
-                    Role::Client { .. } => SentMessage::Fragmented,
+            (_, 0) => {
+                self.at.sent = SentMessage::Complete;
+                None
+            }
+            (_, 1..) => {
+                self.at.sent = if self.sends_fragments() {
+                    SentMessage::Fragmented
+                } else {
+                    SentMessage::InsideFrame(None)
                 };
                 None
             }

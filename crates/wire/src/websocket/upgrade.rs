@@ -51,6 +51,8 @@ pub struct Upgrade {
     pub origin: Option<Box<str>>,
     /// The `User-Agent` header.
     pub user_agent: Option<Box<str>>,
+    /// Whether the client has offered an extension, such as compression. None is accepted.
+    pub offers_extension: bool,
     /// Values of the header with the client's address, if [`KeptHeaders::forwarded`] is set.
     pub forwarded: Vec<String>,
     /// The header lines of [`KeptHeaders::headers`]. A broker gets only [`Self::lines_named`].
@@ -185,6 +187,7 @@ pub fn read_request(
         protocol,
         origin: origin.map(Into::into),
         user_agent: headers.all("user-agent").next().map(Into::into),
+        offers_extension: headers.all("sec-websocket-extensions").any(|list| !list.is_empty()),
         forwarded: forwarded.into_iter().flatten().collect(),
         kept: headers.lines(keep.headers),
         accept: accept_key(key.as_bytes()),

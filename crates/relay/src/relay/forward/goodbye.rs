@@ -316,7 +316,7 @@ impl Relay {
     /// A WebSocket shows the inside of a packet even if the direction does not follow packets.
     fn flow_to_client(&self) -> Flow {
         let flow = self.down.flow();
-        if self.client.is_inside_frame() {
+        if self.client.is_inside_message() {
             return Flow { position: PacketPosition::Inside, ..flow };
         }
         flow

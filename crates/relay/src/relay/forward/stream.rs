@@ -506,9 +506,9 @@ impl Stream {
         self.framing().is_some_and(Framing::sent_close)
     }
 
-    /// Whether the peer was sent a part of a frame, so that it cannot be sent a close frame.
-    pub(crate) fn is_inside_frame(&self) -> bool {
-        self.framing().is_some_and(Framing::is_inside_frame)
+    /// Whether the peer was sent a part of a message, and so of a packet.
+    pub(crate) fn is_inside_message(&self) -> bool {
+        self.framing().is_some_and(Framing::is_inside_message)
     }
 
     pub(crate) fn unsent(&self) -> usize {

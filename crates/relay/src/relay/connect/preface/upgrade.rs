@@ -55,7 +55,11 @@ pub(super) async fn read(
     let gone = |error: io::Error| ConnectionEnd::with(CloseReason::ClientGone, error);
     let sent = client.stream.send_all(&upgrade.response()).await;
     sent.map_err(gone)?;
-    client.stream.set_framing(Framing::of_client(&guard.context));
+    let mut framing = Framing::of_client(&guard.context);
+    if upgrade.offers_extension {
+        framing.allow_fragments();
+    }
+    client.stream.set_framing(framing);
     client.leftover = client.stream.open_early(bytes.split_off(length)).map_err(gone)?;
     client.upgrade = Some(Box::new(upgrade));
     Ok(())
