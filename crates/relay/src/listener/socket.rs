@@ -7,6 +7,7 @@ use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use tidegate_runtime::local_addresses;
+use tidegate_tier::sockets::buffers::BufferBound;
 
 /// A listener's address cannot be bound.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +74,7 @@ pub fn listen(socket: &TcpListener, settings: &Settings) -> io::Result<()> {
     } else {
         relay::keep_alive(&*socket, idle)?;
     }
-    relay::bound_unsent(&*socket, settings.relay.socket_buffer)?;
+    relay::bound_unsent(&*socket, BufferBound::INITIAL.unsent(settings.relay.socket_buffer))?;
     socket.listen(i32::try_from(settings.backlog).unwrap_or(i32::MAX))
 }
 

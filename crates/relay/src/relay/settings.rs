@@ -102,9 +102,8 @@ pub struct Settings {
     pub slow_timeout: Duration,
     /// The operator has set `slow_timeout`, so it also applies within a client's keep-alive.
     pub is_slow_timeout_set: bool,
-    /// `socket_buffer`: unsent bytes in the kernel, and the receive buffer for a near peer; 16 KiB
-    /// to 16 MiB, default 256KiB. That is enough for bulk transfers, and limits the cost of a
-    /// client that does not read.
+    /// `socket_buffer`: the most to which the kernel's buffers grow for a receiver that keeps up;
+    /// 16 KiB to 16 MiB, default 1MiB. With less, a download costs more CPU time than in HAProxy.
     pub socket_buffer: usize,
     /// `tcp_keepalive`: idle time before the kernel probes both sides, 1s to 1d, default 60s; 0s =
     /// off.
@@ -163,7 +162,7 @@ impl Default for Settings {
             idle: IdleRule::Probe,
             slow_timeout: Duration::from_secs(30),
             is_slow_timeout_set: false,
-            socket_buffer: 256 * 1024,
+            socket_buffer: 1024 * 1024,
             tcp_keepalive: Duration::from_secs(60),
             is_tcp_keepalive_set: false,
             tls_key_bytes_max: KEY_BYTES_MAX,

@@ -1,5 +1,9 @@
 //! How much the kernel may buffer for one direction of a connection.
+//!
+//! Buffers begin as small as Linux makes them, and grow with what their receiver has taken. A large
+//! one saves wake-ups while its receiver reads, and is only lost memory once that stalls.
 
+use std::num::NonZeroU8;
 use std::time::Duration;
 
 /// The receive buffer is bounded only for peers whose round trip is shorter. For them the default
@@ -7,22 +11,26 @@ use std::time::Duration;
 /// needs those, and a bound cannot be lifted again reliably.
 const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
 
-/// Size of the receive buffer in sixteenths of `socket_buffer`; the kernel adds as much again for
+/// Size of the receive buffer in sixteenths of its bound; the kernel adds as much again for
 /// its own bookkeeping.
 const RECEIVED_PARTS: usize = 13;
 
 /// Gives the 128 KiB with which Linux begins (`tcp_rmem`).
 const INITIAL_RECEIVED_BYTES: usize = 64 * 1024;
 
+/// The bound of the receive buffer for a quick receiver, or a quarter of the unsent bytes if that is
+/// more. A larger one saves no CPU time.
+const QUICK_RECEIVED_BYTES: usize = 256 * 1024;
+
 /// With a smaller window, the sender waits for a timer before each segment. On loopback a segment
 /// has 64 KiB.
 const WINDOW_SEGMENTS_MIN: usize = 3;
 
-/// The size of [`BufferBound::Small`].
+/// The size of [`BufferBound::SMALL`].
 pub const SMALL_BYTES: usize = 16 * 1024;
 
-/// What a quick receiver takes in a second. Small buffers allow six times as much from the farthest
-/// of the near senders.
+/// What a quick receiver has taken recently. Small buffers allow six times as much in a second from
+/// the farthest of the near senders.
 const QUICK_KIB: u16 = 1024;
 
 /// What the kernel knows of the path from a sender.
@@ -52,36 +60,53 @@ impl SenderPath {
     }
 }
 
-/// The bound for the buffers of one direction.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum BufferBound {
-    /// The least value of `socket_buffer`. Data then waits at the sender.
-    Small,
-    /// `socket_buffer`, but the receive buffer does not grow.
-    #[default]
-    Usual,
-    /// `socket_buffer` for both.
-    Large,
-}
+/// The bound for the buffers of one direction: so many doublings of a KiB. `socket_buffer` limits it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BufferBound(NonZeroU8);
 
 impl BufferBound {
+    /// The least value of `socket_buffer`. Data then waits at the sender.
+    pub const SMALL: Self = Self::of_kib(16);
+    /// What the send buffer holds with which Linux begins.
+    pub const INITIAL: Self = Self::of_kib(64);
+    /// For a quick receiver while memory is tight.
+    const TIGHT: Self = Self::of_kib(256);
+    /// The first that only a quick receiver gets.
+    const LARGE: Self = Self::of_kib(QUICK_KIB / 2);
+
+    /// The largest bound within `kib`.
+    const fn of_kib(kib: u16) -> Self {
+        #[expect(clippy::cast_possible_truncation, reason = "below 16")]
+        let doublings = (kib | 2).ilog2() as u8;
+        Self(NonZeroU8::MIN.saturating_add(doublings - 1))
+    }
+
+    /// Whether the receiver has proved quick, and memory is not tight.
+    pub fn is_large(self) -> bool {
+        self >= Self::LARGE
+    }
+
     /// The limit for what the receiver's socket has not sent.
-    pub const fn unsent(self, socket_buffer: usize) -> usize {
-        match self {
-            Self::Small => SMALL_BYTES,
-            Self::Usual | Self::Large => socket_buffer,
-        }
+    pub fn unsent(self, socket_buffer: usize) -> usize {
+        socket_buffer.min(1024 << self.0.get())
     }
 
     /// The size of a near sender's receive buffer, which is `current` now.
     pub fn received(self, socket_buffer: usize, path: SenderPath, current: usize) -> usize {
-        let mut bytes = self.unsent(socket_buffer) / 16 * RECEIVED_PARTS;
-        if self == Self::Usual {
-            // The kernel may have offered a window for all of it. Data that no longer fits would be
-            // dropped, and stall for 200 ms.
-            bytes = bytes.min(current.max(INITIAL_RECEIVED_BYTES));
-        }
-        bytes.max(path.segment_bytes * WINDOW_SEGMENTS_MIN)
+        let bound = match self {
+            Self::SMALL => SMALL_BYTES,
+            _ => socket_buffer.min(QUICK_RECEIVED_BYTES.max(self.unsent(socket_buffer) / 4)),
+        };
+        let bytes = (bound / 16 * RECEIVED_PARTS).max(path.segment_bytes * WINDOW_SEGMENTS_MIN);
+        // It stays as the kernel has made it, which may have offered a window for all of it. Data
+        // that no longer fits would be dropped, and stall for 200 ms.
+        if self.is_large() { bytes } else { bytes.min(current.max(INITIAL_RECEIVED_BYTES)) }
+    }
+}
+
+impl Default for BufferBound {
+    fn default() -> Self {
+        Self::INITIAL
     }
 }
 
@@ -108,8 +133,7 @@ pub struct BufferSizing {
     bound: BufferBound,
     is_near: bool,
     full_reads: u8,
-    /// A leaky bucket of forwarded bytes, which loses [`QUICK_KIB`] in a second and holds three
-    /// times as much.
+    /// The forwarded bytes, halved each second: what the receiver takes in one to two seconds.
     recent_kib: u16,
     second: u32,
 }
@@ -118,16 +142,17 @@ impl BufferSizing {
     /// Returns the bound to set now, if any.
     pub fn record(&mut self, read: ForwardedRead) -> Option<BufferBound> {
         let kib = u16::try_from(read.bytes.div_ceil(1024)).unwrap_or(u16::MAX);
-        self.recent_kib = self.recent_kib(read.second).saturating_add(kib).min(3 * QUICK_KIB);
+        self.recent_kib = self.recent_kib(read.second).saturating_add(kib);
         self.second = read.second;
         self.full_reads = self.full_reads.saturating_add(read.is_full.into());
-        let bound = match self.bound {
-            _ if self.is_quick(read.second) => BufferBound::Large,
-            _ if read.is_memory_tight => BufferBound::Small,
-            // Shrinking can drop data that is under way, which a receiver of bursts would pay for
-            // each time.
-            BufferBound::Large => BufferBound::Large,
-            BufferBound::Small | BufferBound::Usual => BufferBound::Usual,
+        let bound = match (read.is_memory_tight, self.is_quick(read.second)) {
+            (true, false) => BufferBound::SMALL,
+            (true, true) => BufferBound::TIGHT,
+            // Half, because what fills the buffers counts as forwarded, too. They never shrink: that
+            // can drop data that is under way, which a receiver of bursts would pay for each time.
+            (false, _) => {
+                BufferBound::of_kib(self.recent_kib / 2).max(self.bound).max(BufferBound::INITIAL)
+            }
         };
         // The kernel may need more data to find a sender near, and can grow the buffer to megabytes
         // in the next two reads.
@@ -142,18 +167,19 @@ impl BufferSizing {
         self.is_near
     }
 
-    /// Whether this read shows a slow receiver that holds much: a small buffer allows no full read.
-    /// `has_rest`: it has not taken all of it.
+    /// Whether a receiver that has not taken all of a read is slow and holds much. `unread` returns
+    /// the memory of the sender's receive buffer, which is less than two small buffers unless the
+    /// data came before that bound.
     ///
     /// Beyond the limit, such a connection is closed at once. A broker can fill the remaining
     /// memory during one search for the largest.
-    pub fn is_large_holder(self, read: ForwardedRead, has_rest: bool) -> bool {
-        self.bound == BufferBound::Small && read.is_full && has_rest
+    pub fn is_large_holder(self, unread: impl FnOnce() -> usize) -> bool {
+        self.bound == BufferBound::SMALL && unread() > 2 * SMALL_BYTES
     }
 
-    /// Returns to the usual bound.
+    /// Returns to the initial bound.
     pub const fn restore(&mut self) {
-        self.bound = BufferBound::Usual;
+        self.bound = BufferBound::INITIAL;
     }
 
     /// The bound in force.
@@ -167,8 +193,7 @@ impl BufferSizing {
     }
 
     fn recent_kib(self, second: u32) -> u16 {
-        let seconds = u16::try_from(second.saturating_sub(self.second)).unwrap_or(u16::MAX);
-        self.recent_kib.saturating_sub(seconds.saturating_mul(QUICK_KIB))
+        self.recent_kib.checked_shr(second.saturating_sub(self.second)).unwrap_or(0)
     }
 }
 
@@ -204,19 +229,19 @@ mod tests {
     #[test]
     fn a_window_has_room_for_three_segments() {
         for (segment_bytes, expected) in [(1448, 13 * KIB), (8948, 26_844), (65_483, 196_449)] {
-            let size = BufferBound::Large.received(16 * KIB, path([20, 30, 0], segment_bytes), 0);
+            let size = BufferBound::LARGE.received(16 * KIB, path([20, 30, 0], segment_bytes), 0);
             assert_eq!(size, expected);
         }
     }
 
-    /// The bounds that are set during these seconds, each with its full reads of 32 KiB, and
+    /// The bounds in KiB that are set during these seconds, each with its full reads of 32 KiB, and
     /// whether memory is tight.
-    fn bounds(seconds: &[(usize, bool)]) -> Vec<BufferBound> {
+    fn bounds(seconds: &[(usize, bool)]) -> Vec<usize> {
         let (mut sizing, mut bounds) = (BufferSizing::default(), Vec::new());
         for (second, &(reads, is_memory_tight)) in (0..).zip(seconds) {
             let read = ForwardedRead { bytes: 32 * KIB, is_full: true, second, is_memory_tight };
             for _ in 0..reads {
-                bounds.extend(sizing.record(read));
+                bounds.extend(sizing.record(read).map(|bound| bound.unsent(usize::MAX) / KIB));
                 assert!(sizing.finds_near(path([20, 30, 0], 1448), true));
             }
         }
@@ -224,42 +249,76 @@ mod tests {
     }
 
     #[test]
-    fn buffers_are_large_for_a_quick_receiver_and_small_for_a_slow_one_while_memory_is_tight() {
-        use BufferBound::{Large, Small, Usual};
-        assert_eq!(bounds(&[(20, false); 9]), [Usual]);
-        assert_eq!(bounds(&[(20, true); 9]), [Small]);
-        assert_eq!(bounds(&[(9, false), (1, true), (1, false)]), [Usual, Small, Usual]);
-        assert_eq!(bounds(&[(100, true); 9]), [Small, Large]);
-        assert_eq!(bounds(&[(100, false), (100, true), (40, true)]), [Usual, Large]);
-        assert_eq!(bounds(&[(900, false), (1, false), (1, false), (1, false)]), [Usual, Large]);
-        assert_eq!(bounds(&[(900, false), (1, true), (1, true), (1, true)]), [Usual, Large, Small]);
+    fn buffers_grow_with_what_their_receiver_takes_and_stay() {
+        assert_eq!(bounds(&[(2, false); 9]), [64]);
+        assert_eq!(bounds(&[(6, false); 9]), [64, 128]);
+        assert_eq!(bounds(&[(40, false); 9]), [64, 128, 256, 512, 1024]);
+        assert_eq!(bounds(&[(32, false), (1, false), (1, false)]), [64, 128, 256, 512]);
     }
 
     #[test]
-    fn the_usual_receive_buffer_stays_as_large_as_the_kernel_has_made_it() {
-        use BufferBound::{Large, Small, Usual};
-        for (current, usual) in [(13, 64), (64, 64), (150, 150), (3000, 208)] {
-            let sizes = [Small, Usual, Large].map(|bound| {
-                bound.received(256 * KIB, path([20, 30, 0], 1448), current * KIB) / KIB
-            });
-            assert_eq!(sizes, [13, usual, 208]);
+    fn a_receiver_that_stalls_does_not_earn_larger_buffers_by_filling_them() {
+        for (own_kib, expected) in [(4, 64), (128, 64), (256, 128)] {
+            let (mut sizing, mut forwarded) = (BufferSizing::default(), 0);
+            while forwarded <= own_kib * KIB + sizing.bound().unsent(usize::MAX) {
+                let bytes = 16 * KIB;
+                sizing.record(ForwardedRead {
+                    bytes,
+                    is_full: true,
+                    second: 0,
+                    is_memory_tight: false,
+                });
+                forwarded += bytes;
+            }
+            assert_eq!(sizing.bound().unsent(usize::MAX) / KIB, expected, "{own_kib}");
+        }
+    }
+
+    #[test]
+    fn while_memory_is_tight_buffers_are_small_and_less_large_for_a_quick_receiver() {
+        assert_eq!(bounds(&[(10, true); 9]), [16]);
+        assert_eq!(bounds(&[(2, false), (1, true), (1, false)]), [64, 16, 64]);
+        assert_eq!(bounds(&[(100, true); 9]), [16, 256]);
+        assert_eq!(bounds(&[(70, false), (40, true), (1, true), (1, true)])[4..], [1024, 256, 16]);
+    }
+
+    #[test]
+    fn a_receive_buffer_only_grows_for_a_quick_receiver_and_within_socket_buffer() {
+        let bounds = [BufferBound::SMALL, BufferBound::INITIAL, BufferBound::of_kib(8192)];
+        for (socket_buffer, segment_bytes, current, expected) in [
+            (1024, 1448, 13, [13, 64, 208]),
+            (1024, 1448, 64, [13, 64, 208]),
+            (1024, 1448, 150, [13, 150, 208]),
+            (1024, 1448, 3000, [13, 208, 208]),
+            (1024, 65_483, 64, [64, 64, 208]),
+            (64, 1448, 3000, [13, 52, 52]),
+            (4096, 1448, 64, [13, 64, 832]),
+        ] {
+            let path = path([20, 30, 0], segment_bytes);
+            let size =
+                |bound: BufferBound| bound.received(socket_buffer * KIB, path, current * KIB);
+            assert_eq!(
+                bounds.map(size),
+                expected.map(|kib| kib * KIB),
+                "{socket_buffer} {current}"
+            );
         }
     }
 
     #[test]
     fn only_a_slow_receiver_with_a_backlog_on_both_sides_is_closed_without_a_search() {
-        for (reads, is_full, has_rest, expected) in [
-            (2, true, true, true),
-            (2, true, false, false),
-            (2, false, true, false),
-            (40, true, true, false),
-        ] {
+        for (reads, unread_kib, expected) in [(2, 90, true), (2, 26, false), (40, 90, false)] {
             let mut sizing = BufferSizing::default();
-            let read = ForwardedRead { bytes: 32 * KIB, is_full, second: 0, is_memory_tight: true };
+            let read =
+                ForwardedRead { bytes: 32 * KIB, is_full: true, second: 0, is_memory_tight: true };
             for _ in 0..reads {
                 sizing.record(read);
             }
-            assert_eq!(sizing.is_large_holder(read, has_rest), expected, "{reads} {read:?}");
+            assert_eq!(
+                sizing.is_large_holder(|| unread_kib * KIB),
+                expected,
+                "{reads} {unread_kib}"
+            );
         }
     }
 }

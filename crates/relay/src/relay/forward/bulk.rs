@@ -1,10 +1,14 @@
 //! Recognises a bulk transfer by its reads, and chooses their size.
 //!
 //! A large read costs less for each byte, mostly in the kernel, but what the sink does not take has
-//! to be buffered. So a read is larger than usual by no more than the room that the kernel reports
-//! for the sink, whether the receiver is quick or slow.
+//! to be buffered. So a read exceeds the room that the kernel reports for the sink by no more than the
+//! usual size, or by half of that until the receiver has proved quick.
 
 use tidegate_wire::buffers::ReadBuffers;
+
+/// The most that a bulk transfer leaves in the process for a receiver that may stall. HAProxy's
+/// buffer has the same size.
+pub(super) const UNPROVEN_READ_BYTES: usize = ReadBuffers::READ_BYTES / 2;
 
 /// Full reads in a row after which the kernel moves the bytes, if both sides are plain.
 const SPLICE_AFTER: u8 = 4;
@@ -24,10 +28,14 @@ pub(super) struct BulkDetector {
 }
 
 impl BulkDetector {
-    /// The size of the next read. `sink_room` costs system calls, and is only asked when the room
+    /// The size of the next read. `least` returns the size for a sink without room. `sink_room` costs system calls, and is only asked when the room
     /// that it has reported is used up.
     #[inline]
-    pub(super) fn read_bytes(&mut self, sink_room: impl FnOnce() -> usize) -> usize {
+    pub(super) fn read_bytes(
+        &mut self,
+        least: impl FnOnce() -> usize,
+        sink_room: impl FnOnce() -> usize,
+    ) -> usize {
         if !self.was_full {
             return ReadBuffers::READ_BYTES;
         }
@@ -35,14 +43,15 @@ impl BulkDetector {
             self.room = u8::try_from(sink_room() / ROOM_UNIT_BYTES).unwrap_or(u8::MAX);
         }
         let room = usize::from(self.room) * ROOM_UNIT_BYTES;
-        ReadBuffers::LARGE_READ_BYTES.min(ReadBuffers::READ_BYTES + room)
+        ReadBuffers::LARGE_READ_BYTES.min(least() + room)
     }
 
     #[inline]
     pub(super) fn record_read(&mut self, length: usize, has_rest: bool) {
-        self.was_full = length >= ReadBuffers::READ_BYTES;
+        let is_long = length >= ReadBuffers::READ_BYTES;
+        self.was_full = is_long || self.was_full && length >= UNPROVEN_READ_BYTES;
         if self.was_full && !has_rest {
-            self.in_a_row = (self.in_a_row + 1).min(SPLICE_AFTER);
+            self.in_a_row = if is_long { (self.in_a_row + 1).min(SPLICE_AFTER) } else { 0 };
             let used = u8::try_from(length.div_ceil(ROOM_UNIT_BYTES)).unwrap_or(u8::MAX);
             self.room = self.room.saturating_sub(used);
         } else {
@@ -76,14 +85,28 @@ mod tests {
         let (mut bulk, mut asked) = (BulkDetector::default(), 0);
         let mut sizes = Vec::new();
         for available in [300, 300, usize::MAX, usize::MAX, usize::MAX, usize::MAX, usize::MAX] {
-            let size = bulk.read_bytes(|| {
-                asked += 1;
-                256 * KIB
-            });
+            let size = bulk.read_bytes(
+                || ReadBuffers::READ_BYTES,
+                || {
+                    asked += 1;
+                    256 * KIB
+                },
+            );
             bulk.record_read(size.min(available), false);
             sizes.push(size / KIB);
         }
         assert_eq!((sizes, asked), (vec![32, 32, 32, 128, 128, 128, 128], 2));
+    }
+
+    #[test]
+    fn a_sink_without_room_gets_short_reads_until_the_source_has_run_dry() {
+        let mut bulk = BulkDetector::default();
+        let sizes = [usize::MAX, usize::MAX, usize::MAX, 300, usize::MAX].map(|available| {
+            let size = bulk.read_bytes(|| UNPROVEN_READ_BYTES, || 0);
+            bulk.record_read(size.min(available), false);
+            size / KIB
+        });
+        assert_eq!((sizes, bulk.may_splice()), ([32, 16, 16, 16, 32], false));
     }
 
     proptest! {
@@ -96,7 +119,7 @@ mod tests {
                 let flushed = rest.min(room + freed);
                 (room, rest) = (room + freed - flushed, rest - flushed);
                 if rest == 0 {
-                    let length = bulk.read_bytes(|| room).min(available);
+                    let length = bulk.read_bytes(|| ReadBuffers::READ_BYTES, || room).min(available);
                     (room, rest) = (room.saturating_sub(length), length.saturating_sub(room));
                     bulk.record_read(length, rest > 0);
                     prop_assert!(rest <= ReadBuffers::READ_BYTES);

@@ -8,7 +8,7 @@
 //! are.
 //!
 //! A client that does not read stays if its broker reads nothing either, because its pings cannot
-//! get through. If more than `socket_buffer` waits for a device that answers nothing, the kernel
+//! get through. If more waits for a device that answers nothing than its buffer holds, the kernel
 //! gives up after about 15 minutes (`net.ipv4.tcp_retries2`), whatever the keep-alive is.
 
 use super::Relay;

@@ -4,7 +4,7 @@
 //! A message costs one read and one write: no other system call, timer, allocation or lock. For
 //! back-pressure the source is read only when the sink has taken everything.
 
-use super::bulk::BulkDetector;
+use super::bulk::{BulkDetector, UNPROVEN_READ_BYTES};
 use super::gate::PacketGate;
 use super::kernel_buffers::KernelBuffers;
 use super::packets::PacketLimiter;
@@ -416,15 +416,21 @@ impl Direction {
         }
         // Check these before every read: a gate or small buffers may have come since the sink
         // reported its room.
-        if env.gate.is_some() || self.buffers.are_small() {
+        if env.gate.is_some() {
             return ReadBuffers::READ_BYTES;
         }
-        self.bulk.read_bytes(|| {
+        if self.buffers.are_small() {
+            return UNPROVEN_READ_BYTES;
+        }
+        let least =
+            || if self.buffers.are_large() { ReadBuffers::READ_BYTES } else { UNPROVEN_READ_BYTES };
+        self.bulk.read_bytes(least, || {
             let context = &env.guard.context;
             let may_be_large = !std::mem::replace(&mut env.has_asked_room, true)
                 && (path == RelayPath::ToClient || env.packets.is_none())
                 && context.registry.buffers().allows_large_reads();
-            if may_be_large { sink.room(context.settings.socket_buffer) } else { 0 }
+            let unsent_max = self.buffers.unsent_max(context.settings.socket_buffer);
+            if may_be_large { sink.room(unsent_max) } else { 0 }
         })
     }
 

@@ -6,7 +6,7 @@
 use super::stream::Stream;
 use crate::reactor::Side;
 use crate::relay::guard::ConnectionGuard;
-use crate::relay::kernel::info::TransferInfo;
+use crate::relay::kernel::info::{SocketMemory, TransferInfo};
 use crate::relay::kernel::{bound_received, bound_unsent, received_bound};
 use crate::relay::worker_clock::WorkerClock;
 use parking_lot::MappedMutexGuard;
@@ -57,8 +57,7 @@ impl KernelBuffers {
         guard: &ConnectionGuard,
     ) {
         let pressure = &guard.context.registry.pressure;
-        let is_large = self.bound == Some(BufferBound::Large);
-        pressure.count_forwarded(if is_large { bytes / QUICK_DISCOUNT } else { bytes });
+        pressure.count_forwarded(if self.are_large() { bytes / QUICK_DISCOUNT } else { bytes });
         let may_change = bytes >= SMALL_BYTES || pressure.is_tight() || self.are_small();
         // So little would fit into small buffers anyway.
         if !may_change || total < SMALL_BYTES as u64 {
@@ -80,12 +79,13 @@ impl KernelBuffers {
             apply(&mut sizing, source, sink, guard);
         }
         self.bound = Some(sizing.bound());
-        if pressure.has_excess() && sizing.is_large_holder(read, sink.unsent() > 0) {
+        let unread = || SocketMemory::of(source.socket()).map_or(0, |memory| memory.received);
+        if pressure.has_excess() && sink.unsent() > 0 && sizing.is_large_holder(unread) {
             guard.context.registry.shed(&guard.connection);
         }
     }
 
-    /// Gives small buffers their usual size again. Call it before a move to another process, which
+    /// Gives small buffers their initial size again. Call it before a move to another process, which
     /// would not know that they are small.
     pub(super) fn restore(&mut self, source: &Stream, sink: &Stream, guard: &ConnectionGuard) {
         if self.are_small() {
@@ -98,7 +98,17 @@ impl KernelBuffers {
 
     #[inline]
     pub(super) fn are_small(&self) -> bool {
-        self.bound == Some(BufferBound::Small)
+        self.bound == Some(BufferBound::SMALL)
+    }
+
+    #[inline]
+    pub(super) fn are_large(&self) -> bool {
+        self.bound.is_some_and(BufferBound::is_large)
+    }
+
+    /// The limit for what the sink has not sent.
+    pub(super) fn unsent_max(&self, socket_buffer: usize) -> usize {
+        self.bound.unwrap_or_default().unsent(socket_buffer)
     }
 
     pub(super) fn has_quick_receiver(&self, source: &Stream, guard: &ConnectionGuard) -> bool {
