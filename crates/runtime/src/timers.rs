@@ -71,6 +71,12 @@ pub fn sleep_about(span: Duration) -> Alarm {
     Alarm::new(at, earliest, window)
 }
 
+/// Sleeps until `at`, or by up to `leeway` less if that saves a wake-up.
+pub fn sleep_until_latest(at: Instant, leeway: Duration) -> Alarm {
+    let leeway = leeway.min(CHORE_WINDOW);
+    Alarm::new(at, at.checked_sub(leeway).unwrap_or(at), leeway + EXACT_WINDOW)
+}
+
 /// Sleeps until `at`.
 pub fn sleep_until(at: Instant) -> Alarm {
     Alarm::new(at, at, EXACT_WINDOW)

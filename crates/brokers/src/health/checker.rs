@@ -7,7 +7,7 @@ use super::stats::ProbeStats;
 use futures_util::FutureExt as _;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_runtime::timers::sleep_until;
+use tidegate_runtime::timers::{sleep_until, sleep_until_latest};
 use tidegate_tier::endpoint::Target;
 use tidegate_tier::event::{PoolEvent, ProbeResult};
 use tokio::sync::{Notify, mpsc};
@@ -65,7 +65,7 @@ impl<P: Prober> Checker<P> {
             let next = earliest.max(due);
             tokio::select! {
                 biased;
-                () = sleep_until(next) => {}
+                () = sleep_until_latest(next, self.pace.leeway().min(next - earliest)) => {}
                 () = self.recheck.notified() => {
                     sleep_until(earliest).await;
                     // The probe that follows also serves the requests during the pause.

@@ -58,6 +58,15 @@ impl ProbePace {
         }
     }
 
+    /// How much earlier the next probe may start, to share a wake-up with others or with a heartbeat.
+    /// None while the verdict is changing, because `rise` and `fall` also stand for a time.
+    pub(super) fn leeway(&self) -> Duration {
+        match (self.settled, self.candidate) {
+            (Some(_), None) => self.interval / 8,
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Takes a result and returns the time from the start of that probe to the start of the next.
     pub(super) fn after(&mut self, kind: OutcomeKind) -> Duration {
         if kind == OutcomeKind::Local {
@@ -135,6 +144,17 @@ mod tests {
         } else {
             '?'
         }
+    }
+
+    #[test]
+    fn a_probe_only_starts_early_while_the_verdict_is_settled() {
+        use OutcomeKind::{Down, Up};
+        let mut pace = pace(7);
+        let has_leeway = [Up, Down, Down, Down, Up, Up].map(|kind| {
+            pace.after(kind);
+            !pace.leeway().is_zero()
+        });
+        assert_eq!(has_leeway, [true, false, false, true, false, true]);
     }
 
     #[test]
