@@ -42,6 +42,9 @@ const LATE_AFTER: Duration = Duration::from_millis(10);
 /// Reads the facts of all pools. It is called for every push, so it must be cheap and never block.
 pub type FactSource = Arc<dyn Fn() -> Vec<PoolReport> + Send + Sync>;
 
+/// Whether the facts have news that has waited for a heartbeat. It is called for each one.
+pub type DeferredNews = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// Receives the peers' counts after every batch of updates. Like a [`FactSource`], it must be cheap
 /// and never block. Returns whether clients may have to wait for the next ones, which are then read
 /// sooner.
@@ -60,6 +63,7 @@ pub(super) struct CoreChannels {
     /// The published view. Counts alone do not wake its readers.
     pub(super) view: watch::Sender<Arc<ClusterView>>,
     pub(super) counts: CountSink,
+    pub(super) has_deferred: DeferredNews,
     pub(super) inquiries: Inquiries,
 }
 
@@ -150,6 +154,9 @@ impl Core {
                 // in one batch, and not with a wake-up for each.
                 self.reader.pace.expect(self.pace(), now());
                 self.exchange_gossip();
+                if (self.channels.has_deferred)() {
+                    self.protocol.add_deferred();
+                }
             }
             self.push_if_due();
             self.channels.inquiries.tick(now());
@@ -322,6 +329,11 @@ impl Core {
 
     fn push(&mut self, push: Push) {
         let now = now();
+        if push == Push::Deferred {
+            // The signal stays as it is: this push must not make the next change wait.
+            self.protocol.push(push, (self.facts)(), now);
+            return;
+        }
         let was_found = self.changes_at.take().is_some();
         let next = self.reader.pace.poll_at().or_else(|| self.protocol.paced(now));
         if next.is_none() {

@@ -1,7 +1,7 @@
 //! The handle of the cluster, for the rest of the program.
 
 use super::budget::{QueryBudgets, QueryPurpose};
-use super::core::{Core, CoreChannels, CountSink, FactSource};
+use super::core::{Core, CoreChannels, CountSink, DeferredNews, FactSource};
 use super::error::ClusterError;
 use super::gossip::Gossip;
 use super::inquiry::{
@@ -69,6 +69,8 @@ pub type PublishedAddresses = Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>;
 pub struct PoolSide {
     /// Reads what the pools count and observe here.
     pub facts: FactSource,
+    /// Whether the facts are to go with a heartbeat.
+    pub has_deferred: DeferredNews,
     /// Receives what the peers count.
     pub counts: CountSink,
     /// Serves the queries about held wills.
@@ -378,6 +380,7 @@ impl Startup {
             own_gossip,
             view,
             counts: pools.counts,
+            has_deferred: pools.has_deferred,
             inquiries,
         };
         let core = Core::new(

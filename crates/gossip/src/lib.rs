@@ -38,7 +38,7 @@ mod transport;
 mod virtual_network;
 
 pub use budget::QueryPurpose;
-pub use core::{CountSink, FactSource};
+pub use core::{CountSink, DeferredNews, FactSource};
 pub use datagram::RejectReason;
 pub use error::ClusterError;
 pub use handle::{Cluster, OwnInfo, PoolSide, PublishedAddresses};

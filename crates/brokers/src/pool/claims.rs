@@ -101,12 +101,13 @@ impl Pool {
         let senders: Vec<_> = self.claims.waiting.lock().drain(..picks.len()).collect();
         let outcomes = picks.into_iter().map(|picked| Ok(PickOutcome::new(self, picked?)));
         let outcomes: Vec<PickResult> = outcomes.collect();
+        let news = picker.count_news();
         // Unlock first: an outcome that no client receives is dropped here, and locks the picker to
         // release its connection.
         drop(picker);
         for (sender, outcome) in senders.into_iter().zip(outcomes) {
             drop(sender.send(outcome));
         }
-        self.changed().notify_one();
+        self.announce_counts(news);
     }
 }

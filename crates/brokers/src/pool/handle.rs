@@ -36,8 +36,7 @@ use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnaps
 use tidegate_tier::joining::logins::{FailingLogins, LoginWatch};
 use tidegate_tier::joining::outage::OutageWait;
 use tidegate_tier::joining::stops::StopSigns;
-use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
-use tidegate_tier::members::view::ClusterView;
+use tidegate_tier::members::peer::PeerCounts;
 use tidegate_tier::ports::room::PortUsage;
 use tidegate_tier::ports::used_up::AddressPair;
 use tokio::sync::{Notify, mpsc, watch};
@@ -81,8 +80,8 @@ pub struct Pool {
     pub(super) logins: Mutex<LoginWatch>,
     pub(super) sources: Arc<SourceAddresses>,
     pub(super) intake: Intake,
-    handshakes: Intake,
-    source_limiter: Arc<SourceLimiter>,
+    pub(super) handshakes: Intake,
+    pub(super) source_limiter: Arc<SourceLimiter>,
     /// Keeps the connections of one client in order.
     pub line: Arc<ClientLine>,
     /// What clients have asked the probes.
@@ -366,55 +365,9 @@ impl Pool {
         self.snapshot.clone()
     }
 
-    /// Applies the other members' reports. Returns whether their next reports should be read at
-    /// once, because clients may wait for them before they get an endpoint.
-    pub fn apply_cluster_view(self: &Arc<Self>, view: &ClusterView) -> bool {
-        let pool = self.name();
-        let view = &*self.dual_stack.aliases().fold_view(view, pool);
-        // Collect the counts before the picker is locked, because every pick needs that lock.
-        let peers = view.peer_counts(pool);
-        self.picker.lock().set_peers(&view.own_id, peers);
-        self.serve_claims();
-        self.wake_all_waiting();
-        self.intake.apply_reports(&view.demands(pool, |facts| facts.demand));
-        self.handshakes.apply_reports(&view.demands(pool, |facts| facts.handshakes));
-        self.source_limiter.apply_reports(
-            view.members(),
-            view.instances(),
-            &view.source_usages(pool),
-        );
-        self.picker.lock().needs_prompt_news()
-    }
-
     /// The limits per source of clients.
     pub const fn source_limiter(&self) -> &Arc<SourceLimiter> {
         &self.source_limiter
-    }
-
-    /// What the other members need to know about this pool.
-    pub fn facts(&self) -> PoolFacts {
-        let now = tokio::time::Instant::now().into_std();
-        let snapshot = Arc::clone(&self.snapshot.borrow());
-        let reported_health =
-            snapshot.endpoints.iter().map(|view| (view.id(), view.reported_health));
-        let mut picker = self.picker.lock();
-        PoolFacts {
-            claims: picker.publish_claims(now),
-            counts: picker.counts(),
-            rate: picker.rate(now),
-            reported_health: reported_health
-                .filter(|(_, reported_health)| *reported_health != ReportedHealth::Up)
-                .collect(),
-            demand: self.intake.report(),
-            handshakes: self.handshakes.report(),
-            source_usage: self.source_limiter.report(),
-            ..PoolFacts::default()
-        }
-    }
-
-    /// Notified when own counts or verdicts change. It wakes one waiter, the cluster.
-    pub fn changed(&self) -> &Notify {
-        &self.changed
     }
 
     /// A report on each endpoint, sorted by endpoint, including those on which only other members

@@ -157,7 +157,7 @@ impl Slot {
         if has_passed {
             self.pool.send_event(PoolEvent::TrialPassed(endpoint));
         }
-        self.pool.freed(false);
+        self.pool.wake_waiting();
         self.pool.intake.record_answer(Some(latency));
         // In a storm, how fast an endpoint answers is chance.
         if is_calm {

@@ -7,7 +7,8 @@
 //! `tidegate_tier::health::pool_state`.
 //!
 //! Reading order: `settings`, `handle`, `picking`, `slot`, `judging`, `claims` and `turns` (one
-//! connection), `actor`, `intake` and `source_limiter` (limits), `outage`, `line` and `fallback`
+//! connection), `actor`, `news` (the other members),
+//! `intake` and `source_limiter` (limits), `outage`, `line` and `fallback`
 //! (outages), `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`,
 //! `collector`, `adoption` (upgrades).
 
@@ -23,6 +24,7 @@ mod intake;
 mod judging;
 mod late_answers;
 mod line;
+mod news;
 mod outage;
 mod picking;
 mod report;

@@ -36,12 +36,12 @@ impl Pool {
             Some(pick) => PickOutcome::new(self, pick),
             None => PickOutcome::Claimed(self.claims.join()),
         };
-        let has_new_claim = picker.take_new_claim();
+        let (has_new_claim, news) = (picker.take_new_claim(), picker.count_news());
         drop(picker);
         if has_new_claim {
             self.claims.made.notify_one();
         }
-        self.changed.notify_one();
+        self.announce_counts(news);
         Ok(chosen)
     }
 
@@ -161,13 +161,18 @@ impl Pool {
         self.picker.lock().retry_budget.allows_retry()
     }
 
-    /// Wakes waiting clients after a change that may free capacity. `emptied`: a vanished endpoint
-    /// has lost its last connection.
+    /// Call this when a connection has ended. `emptied`: it was the last one of a vanished endpoint.
     pub(super) fn freed(&self, emptied: bool) {
-        self.changed.notify_one();
+        let news = self.picker.lock().count_news();
+        self.announce_counts(news);
         if emptied {
             self.traffic_changed.notify_one();
         }
+        self.wake_waiting();
+    }
+
+    /// Wakes waiting clients after a change that may free capacity.
+    pub(super) fn wake_waiting(&self) {
         self.wake_next();
         // A waiter increments `waiting` before it tries under the mutex of this change, so either
         // it sees the change or it is woken.

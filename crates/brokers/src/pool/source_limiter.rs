@@ -37,6 +37,8 @@ pub struct SourceLimiter {
     exempted: AtomicU64,
     /// Clients connected here that a broker has accepted.
     clients: AtomicU32,
+    /// Whether there were any, as the other members were last told.
+    had_clients: AtomicBool,
     clients_elsewhere: AtomicBool,
 }
 
@@ -53,6 +55,7 @@ impl Default for SourceLimiter {
             work: Notify::new(),
             exempted: AtomicU64::new(0),
             clients: AtomicU32::new(0),
+            had_clients: AtomicBool::new(false),
             clients_elsewhere: AtomicBool::new(false),
         }
     }
@@ -154,7 +157,24 @@ impl SourceLimiter {
         }
     }
 
-    pub(super) fn report(&self) -> SourceUsage {
+    /// Whether a source uses so much of a limit that the other members are told.
+    pub(super) fn is_sending(&self) -> bool {
+        self.is_sending.load(Relaxed)
+    }
+
+    /// Whether the first client has come, or the last one has left, since [`Self::publish`].
+    pub(super) fn has_client_news(&self) -> bool {
+        self.had_clients.load(Relaxed) != (self.clients.load(Relaxed) > 0)
+    }
+
+    /// The report for a record that is sent now.
+    pub(super) fn publish(&self) -> SourceUsage {
+        let usage = self.report();
+        self.had_clients.store(usage.has_clients, Relaxed);
+        usage
+    }
+
+    fn report(&self) -> SourceUsage {
         let members = self.members.load(Relaxed);
         let usage =
             SourceUsage { has_clients: self.clients.load(Relaxed) > 0, ..SourceUsage::default() };

@@ -121,6 +121,7 @@ impl TestCluster {
             resolver,
             PoolSide {
                 facts: Arc::new(report),
+                has_deferred: Arc::new(|| false),
                 counts: Arc::new(|_| false),
                 urgent: Arc::new(Some),
                 published: Arc::new(Vec::new),

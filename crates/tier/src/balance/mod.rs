@@ -4,7 +4,8 @@
 //! records, and one policy.
 //!
 //! Reading order: `row`, `table`, `silence`, `failed_logins` and `ration` (eligibility); `backlog`
-//! and `queue` (clients that wait for their turn); `peers` (their records); `least_connections`,
+//! and `queue` (clients that wait for their turn); `peers` (their records); `drift` (when they need this member's);
+//! `least_connections`,
 //! the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers
 //! near endpoints; `join_pace` with `rate`; the policies `round_robin`, `random_two` and
 //! `rendezvous`; `picker`, which joins them. `excess` is for connections that exist, `ledger` and
@@ -17,6 +18,7 @@ mod claims;
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 #[expect(clippy::similar_names, reason = "what a picker picked")]
 mod degraded;
+mod drift;
 pub mod excess;
 mod failed_logins;
 mod join_pace;
@@ -53,6 +55,7 @@ mod zone;
 
 pub use answer_times::AnswerTimes;
 pub use claims::ClaimedClients;
+pub use drift::CountNews;
 pub use ledger::EndpointTraffic;
 pub use picker::{Pick, PickContext, Picker};
 pub use queue::{Ticket, Turn};

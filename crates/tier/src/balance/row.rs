@@ -51,6 +51,8 @@ pub(super) struct Row {
     pub(super) max_connections: f64,
     /// Own connections: queued, pending and established.
     pub(super) own: u32,
+    /// `own` in the last record for the other members.
+    pub(super) published: u32,
     /// Own connections that have ended and were not replaced. They fade within a second.
     pub(super) vacated: Rate,
     /// The clients that wait for this endpoint. They are included in `own`.
@@ -230,6 +232,7 @@ impl Row {
             is_near: false,
             max_connections: f64::INFINITY,
             own: 0,
+            published: 0,
             vacated: Rate::default(),
             backlog: EndpointBacklog::new(),
             base_precedence: INELIGIBLE,

@@ -2,6 +2,7 @@
 //! still hold connections.
 
 use super::backlog::EndpointBacklog;
+use super::drift::Drift;
 use super::failed_logins::{LoginEvidence, PoolLogins};
 use super::join_pace::{self, JoinRate};
 use super::ledger::{EndpointTraffic, Ledger};
@@ -46,6 +47,7 @@ pub(super) struct RowTable {
     logins: PoolLogins,
     next_ticket: u64,
     queued: u32,
+    pub(super) drift: Drift,
 }
 
 impl RowTable {
@@ -348,6 +350,7 @@ impl RowTable {
         self.pay_join_rate(index, now);
         let row = &mut self.rows[index];
         row.own += 1;
+        self.drift.record(row);
         row.vacated.remove_one(now);
         row.ration.spend();
         self.dispatched_at = now;
@@ -457,6 +460,7 @@ impl RowTable {
         });
         let row = &mut self.rows[index];
         row.own += count;
+        self.drift.record(row);
         row.update_precedence();
         self.own_sum += if index < self.listed { count.into() } else { 0 };
         row.key
@@ -492,6 +496,7 @@ impl RowTable {
         let row = &mut self.rows[index];
         debug_assert!(row.own >= u32::from(pending), "a connection ends once");
         row.own = row.own.saturating_sub(1);
+        self.drift.record(row);
         row.vacated.add(1.0, self.dispatched_at);
         if pending {
             row.backlog.remove_pending();
@@ -543,6 +548,14 @@ impl RowTable {
         let own = self.rows.iter().map(|row| row.own).collect();
         ConnectionCounts::new(self.listed_ids.clone(), own)
             .unwrap_or_else(|| self.rows.iter().map(|row| (row.id, row.own)).collect())
+    }
+
+    pub(super) fn reset_drift(&mut self) {
+        self.drift.reset(&mut self.rows);
+    }
+
+    pub(super) fn review_drift(&mut self, is_prompt: bool) {
+        self.drift.review(&self.rows[..self.listed], self.join_rate.members, is_prompt);
     }
 
     fn new_key(&mut self) -> SlotKey {

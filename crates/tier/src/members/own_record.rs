@@ -197,7 +197,7 @@ impl OwnRecord {
         let before_us = self.published_us;
         if all || refreshed.has_news || !orders.is_empty() {
             self.published_us = self.template.sent_us;
-        } else if push == Push::Changes && refreshed.changed.is_empty() {
+        } else if matches!(push, Push::Changes | Push::Deferred) && refreshed.changed.is_empty() {
             return None;
         }
         let every = all || push == Push::Repeat;
@@ -271,6 +271,13 @@ impl OwnRecord {
         for (pool, record) in &pools {
             if self.records.get(pool).is_none_or(|pushed| record.differs(pushed)) {
                 self.ahead.insert(pool.clone());
+            }
+        }
+        // The other pools take their counts for sent, too.
+        for report in reports {
+            let pushed = self.records.get(&report.pool);
+            if pushed.is_some_and(|pushed| pushed.facts.counts != report.facts.counts) {
+                self.ahead.insert(report.pool.clone());
             }
         }
         MemberUpdate { pools, answers, commit: String::new(), ..self.template.clone() }

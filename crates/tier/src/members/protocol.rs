@@ -179,6 +179,11 @@ impl MemberProtocol {
         self.schedule.change(now.checked_sub(PUSH_DELAY).unwrap_or(now));
     }
 
+    /// The pools have changes that have waited for the heartbeat that was just sent.
+    pub const fn add_deferred(&mut self) {
+        self.schedule.add_deferred();
+    }
+
     /// A pool has a new claim.
     pub fn claim(&mut self, now: Instant) {
         self.schedule.claim(now);
@@ -495,7 +500,7 @@ impl MemberProtocol {
         let Some(update) = update else {
             return false;
         };
-        if push != Push::Repeat {
+        if matches!(push, Push::Changes | Push::All) {
             self.schedule.mark_sent();
         }
         let mut targets = self.table.targets();

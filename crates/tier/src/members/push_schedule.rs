@@ -3,7 +3,8 @@
 //! these are sent at once, and again every few milliseconds until they have ended.
 //!
 //! Clients that connect some milliseconds apart are balanced exactly without a claim if each one's
-//! record arrives before the next client, hence the bursts.
+//! record arrives before the next client, hence the bursts. Counts that decide nothing are no such
+//! change: they wait for the next heartbeat (`balance::drift`).
 
 use crate::members::timing::{CLAIM_GAP_MAX, PUSH_DELAY, REPEAT_AFTER, gap};
 use std::time::{Duration, Instant};
@@ -26,6 +27,9 @@ pub fn push_delay_max(members: usize, rate: f64) -> Duration {
 pub enum Push {
     /// What has changed since the last one.
     Changes,
+    /// Like [`Self::Changes`], for changes that have waited for a heartbeat. It is not repeated,
+    /// because the next heartbeat shows its loss soon enough.
+    Deferred,
     /// All records again, in case the last push was lost.
     Repeat,
     /// All records, as a complete list.
@@ -37,6 +41,7 @@ pub enum Push {
 pub struct PushSchedule {
     changed_at: Option<Instant>,
     all: bool,
+    has_deferred: bool,
     last_at: Option<Instant>,
     /// When the pushes so far would end if they kept the gap. Bursts move it ahead of now.
     paced_until: Option<Instant>,
@@ -58,6 +63,11 @@ impl PushSchedule {
     pub fn change_all(&mut self, now: Instant) {
         self.change(now);
         self.all = true;
+    }
+
+    /// Records changes that have waited for the heartbeat that was just sent.
+    pub const fn add_deferred(&mut self) {
+        self.has_deferred = true;
     }
 
     /// Records a new claim.
@@ -113,12 +123,12 @@ impl PushSchedule {
 
     /// The push to send now, if one is due.
     pub fn take(&mut self, members: usize, now: Instant) -> Option<Push> {
-        let is_due = match self.due(members) {
-            Some(due) => now >= due,
-            None => self.last_at.is_none(),
-        };
-        if !is_due {
-            return None;
+        let has_deferred = std::mem::take(&mut self.has_deferred);
+        match self.due(members) {
+            // That push takes the deferred changes along.
+            Some(due) if now < due => return None,
+            None if self.last_at.is_some() => return has_deferred.then_some(Push::Deferred),
+            _ => {}
         }
         let changed = self.changed_at.take().is_some() || self.last_at.is_none();
         let push = if self.all || self.last_at.is_none() {
@@ -183,6 +193,20 @@ mod tests {
         let changes: Vec<u64> = (1000..1010).collect();
         let sent = run(&changes, 3, 1045);
         assert_eq!(times(&sent, 1000), vec![1001, 1003, 1005, 1007, 1009]);
+    }
+
+    #[test]
+    fn deferred_changes_go_out_once_and_not_beside_another_push() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let mut schedule = PushSchedule::default();
+        let mut take_deferred = |ms| {
+            schedule.add_deferred();
+            schedule.take(3, at(ms))
+        };
+        let pushes = [0, 10, 50, 250].map(&mut take_deferred);
+        assert_eq!(pushes, [Some(Push::All), None, Some(Push::Repeat), Some(Push::Deferred)]);
+        assert_eq!((schedule.due(3), schedule.take(3, at(500))), (None, None));
     }
 
     #[test]

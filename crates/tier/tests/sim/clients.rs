@@ -250,7 +250,7 @@ impl World {
         } else {
             self.send_connect(connection);
         }
-        self.changed(via);
+        self.counts_changed(via);
     }
 
     /// Sends the CONNECT to the endpoint.
@@ -329,8 +329,16 @@ impl World {
         {
             process.tick(now);
         }
-        self.changed(instance);
+        self.counts_changed(instance);
         Some(connection.attempt)
+    }
+
+    /// The instance's counts may have changed.
+    fn counts_changed(&mut self, instance: usize) {
+        if let Some((process, now)) = self.process(instance) {
+            process.announce_counts(now);
+        }
+        self.flush(instance);
     }
 
     /// Schedules a push: something changed that is reported to peers.
@@ -436,7 +444,7 @@ impl World {
         if process.picker.established(key, now).is_passed_by(why) {
             self.apply_event(instance, PoolEvent::TrialPassed(endpoint(index)));
         }
-        self.changed(instance);
+        self.counts_changed(instance);
         self.retry_waiting(instance);
     }
 
@@ -483,7 +491,7 @@ impl World {
         };
         self.clients.failed += 1;
         let Connection { instance, endpoint: index, mut attempt, .. } = connection;
-        self.changed(instance);
+        self.counts_changed(instance);
         self.retry_waiting(instance);
         attempt.excluded.push(endpoint(index));
         if attempt.excluded.len() >= ATTEMPTS_MAX {
@@ -513,7 +521,7 @@ impl World {
         {
             process.tick(now);
         }
-        self.changed(instance);
+        self.counts_changed(instance);
         self.retry_waiting(instance);
     }
 

@@ -7,6 +7,7 @@ use crate::instance::{addr, instance_at};
 use crate::world::{Event, Task, World};
 use std::rc::Rc;
 use std::time::Duration;
+use tidegate_tier::balance::CountNews;
 use tidegate_tier::members::codec;
 use tidegate_tier::members::gossiped::GossipedRecord;
 use tidegate_tier::members::protocol::{AddressedMessage, Message, Receipt};
@@ -105,10 +106,13 @@ impl World {
             return;
         }
         process.wake_at = None;
-        if process.protocol.send_heartbeat_if_due(time)
-            && let Some(record) = process.protocol.take_gossip(at)
-        {
-            process.gossip.insert(index, Rc::new(record));
+        if process.protocol.send_heartbeat_if_due(time) {
+            if process.picker.count_news() != CountNews::None {
+                process.protocol.add_deferred();
+            }
+            if let Some(record) = process.protocol.take_gossip(at) {
+                process.gossip.insert(index, Rc::new(record));
+            }
         }
         if let Some(push) = process.protocol.take_push(at) {
             let reports = process.reports(at);

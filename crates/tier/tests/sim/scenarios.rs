@@ -155,7 +155,8 @@ fn thirty_connections_are_ten_each_whatever_was_before_them() {
             // Between 0 and 5 ms apart, the last record may still be on its way.
             let exactly = apart_us == 0 || apart_us >= 5000;
             assert!(!exactly || exact >= 118, "{order:?}, {apart_us} us apart: {exact} of 120");
-            assert!(worst <= 2, "{order:?}, {apart_us} us apart: {worst}");
+            // One connection for each instance.
+            assert!(worst <= 3, "{order:?}, {apart_us} us apart: {worst}");
         }
     }
 }
@@ -286,6 +287,23 @@ fn steady_churn_costs_no_claims_on_many_connections() {
         report("3", &format!("{what}: datagrams/s each"), datagrams, most);
         assert!(datagrams <= most, "{what}: {datagrams}");
     }
+}
+
+#[test]
+fn steady_churn_on_many_connections_sends_few_counts_and_hides_less_than_a_per_cent() {
+    let mut world = World::new(Setup::new(3, 3, 12));
+    world.ramp(30_000, Duration::from_secs(3));
+    world.churn(600, Duration::from_secs(2));
+    let sent = |world: &World| world.traffic.iter().map(|it| it.non_heartbeats).sum::<u64>();
+    let before = sent(&world);
+    world.watch(0..3);
+    world.churn(600, Duration::from_secs(5));
+    // Without deferred counts there is one for each gap: a hundred.
+    let pushes = (sent(&world) - before) as f64 / f64::from(5 * 3 * 2);
+    let watch = world.watch.clone().unwrap_or_default();
+    report("3", "churn 200/s each: pushes/s each", pushes, 20.0);
+    report("3", "churn 200/s each: spread at every instant, %", watch.relative_max * 100.0, 1.0);
+    assert!(pushes <= 20.0 && watch.relative_max <= 0.01, "{pushes} {watch:?}");
 }
 
 #[test]

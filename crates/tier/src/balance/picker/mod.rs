@@ -6,26 +6,25 @@
 
 mod adoption;
 mod choice;
+mod news;
 
 use super::claims::{ClaimedClients, DueClaim};
-use super::least_connections::{Arrival, Candidates, Choice, LeastConnections};
+use super::least_connections::{Arrival, Choice, LeastConnections};
 use super::ledger::EndpointTraffic;
 use super::peers::{Activity, Peer, Peers};
 use super::queue::{Ticket, Turn};
 use super::rate::Rate;
-use super::row::{INELIGIBLE, Row, SILENT, SlotKey};
+use super::row::{Row, SILENT, SlotKey};
 use super::table::RowTable;
-use super::unevenness::Unevenness;
 use super::zone::OwnZone;
 use super::{
-    Affinity, Eligibility, Listing, PickReason, PickRefusal, PickRequest, PickerSettings, Policy,
+    Affinity, Eligibility, Listing, PickReason, PickRefusal, PickRequest, PickerSettings,
     rendezvous,
 };
 use crate::endpoint::EndpointId;
 use crate::event::{ClientKey, ConnectFailure};
 use crate::health::served::CredentialsKey;
 use crate::joining::budget::RetryBudget;
-use crate::members::claims::Claim;
 use crate::members::counts::ConnectionCounts;
 use crate::members::peer::PeerCounts;
 use choice::Strategy;
@@ -135,6 +134,7 @@ impl Picker {
             self.peers.arrange(self.table.listed_mut());
         }
         self.least.invalidate();
+        self.review_drift();
     }
 
     /// Applies the last records of all live peers. `own_id` is this member's id, which determines
@@ -154,6 +154,7 @@ impl Picker {
         self.table.share_between(self.peers.members());
         self.least.invalidate();
         self.observed_at = None;
+        self.review_drift();
     }
 
     /// Chooses an endpoint now and counts the connection there. Capacity for another unanswered
@@ -210,34 +211,6 @@ impl Picker {
         self.least.claims.served
     }
 
-    /// Whether a claim was made since the last call. If so, send a record at once.
-    pub fn take_new_claim(&mut self) -> bool {
-        self.least.claims.take_new()
-    }
-
-    /// The claims for a record that is sent now. Read [`Picker::counts`] with them, without a pick
-    /// in between.
-    pub fn publish_claims(&mut self, now: Instant) -> Vec<Claim> {
-        self.least.claims.publish(&self.peers, self.seconds(now))
-    }
-
-    /// Whether members make claims, or would in a burst. Their datagrams should then be read at
-    /// once.
-    pub fn needs_prompt_news(&self) -> bool {
-        let rows = self.table.listed();
-        let is_uneven = || {
-            let precedence = rows.iter().map(|row| row.precedence).min()?;
-            let candidates = Candidates { precedence, only_near: false };
-            let unevenness = Unevenness::of(rows, candidates, self.peers.members())?;
-            Some(precedence != INELIGIBLE && unevenness.is_large())
-        };
-        let may_claim = self.settings.policy == Policy::LeastConnections
-            && self.settings.affinity == Affinity::None;
-        !self.least.claims.is_empty()
-            || self.peers.responsive().any(|peer| !peer.claims().is_empty())
-            || (may_claim && is_uneven() == Some(true))
-    }
-
     fn pick_for(
         &mut self,
         client: Arrival,
@@ -261,6 +234,7 @@ impl Picker {
             Choice::OutOfTurn(_) | Choice::Wait => {}
         }
         self.rate.add(1.0, now);
+        self.table.drift.record_rate(self.rate.at(now));
         if request.excluded.is_empty() {
             self.retry_budget.record_first_attempt();
         }
@@ -533,7 +507,7 @@ impl Picker {
         row.map_or(0, |row| row.own.saturating_sub(row.backlog.clients()))
     }
 
-    /// Own connections per endpoint, for the record sent to peers.
+    /// Own connections per endpoint.
     pub fn counts(&self) -> ConnectionCounts {
         self.table.counts()
     }
