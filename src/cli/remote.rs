@@ -176,7 +176,8 @@ impl AdminArgs {
         table: impl FnOnce(&T) -> String,
     ) -> Result<String, ClientError> {
         if self.json {
-            return Ok(terminal_safe(&format_args!("{:#}", response.json)));
+            let json = serde_json::to_string_pretty(&response.json);
+            return Ok(terminal_safe(&json.map_err(ClientError::Unexpected)?));
         }
         Ok(table(&response.view()?).trim_end().to_owned())
     }

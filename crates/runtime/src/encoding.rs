@@ -90,8 +90,12 @@ pub fn lines(text: &str) -> impl Iterator<Item = &str> {
 
 /// Escapes U+007F to U+009F, which JSON allows in strings and some terminals interpret.
 pub fn terminal_safe(json: &impl fmt::Display) -> String {
+    let text = json.to_string();
+    if text.is_ascii() && !text.contains('\u{7f}') {
+        return text;
+    }
     let mut out = String::new();
-    for c in json.to_string().chars() {
+    for c in text.chars() {
         if ('\u{7f}'..='\u{9f}').contains(&c) {
             write!(out, "\\u{:04x}", u32::from(c)).ok();
         } else {

@@ -10,7 +10,8 @@ use rustls::pki_types::ServerName;
 use tidegate_brokers::discovery::Source;
 use tidegate_tls::{OutboundSettings, OutboundTls, check_outbound};
 
-/// Reads the table and the files that it names. `None`: mistakes have been reported.
+/// Reads the table and the files that it names. `None`: mistakes have been reported, or the keys
+/// are only described.
 pub(super) fn outbound(table: &ConfigTable<'_>, source: Option<&Source>) -> Option<OutboundTls> {
     let ca = table.key(
         "ca",
@@ -43,6 +44,10 @@ pub(super) fn outbound(table: &ConfigTable<'_>, source: Option<&Source>) -> Opti
     }
     let server_name = server_name.or_else(|| source.and_then(discovered_name));
     table.show("server_name", &server_name);
+    // Without `ca`, the check would verify all CAs of the system.
+    if table.context().is_describing() {
+        return None;
+    }
     let settings = OutboundSettings { ca, server_name, pair, verify };
     let env = table.context().env();
     let (outbound, report) = check_outbound(&settings, &files(env), env.now());
