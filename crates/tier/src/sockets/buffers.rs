@@ -145,7 +145,9 @@ impl BufferSizing {
         self.recent_kib = self.recent_kib(read.second).saturating_add(kib);
         self.second = read.second;
         self.full_reads = self.full_reads.saturating_add(read.is_full.into());
-        let bound = match (read.is_memory_tight, self.is_quick(read.second)) {
+        // Without this margin, each halving would shrink the buffers of a steady receiver.
+        let stays_quick = self.bound >= BufferBound::TIGHT && self.recent_kib >= QUICK_KIB / 2;
+        let bound = match (read.is_memory_tight, stays_quick || self.is_quick(read.second)) {
             (true, false) => BufferBound::SMALL,
             (true, true) => BufferBound::TIGHT,
             // Half, because what fills the buffers counts as forwarded, too. They never shrink: that
@@ -168,13 +170,13 @@ impl BufferSizing {
     }
 
     /// Whether a receiver that has not taken all of a read is slow and holds much. `unread` returns
-    /// the memory of the sender's receive buffer, which is less than two small buffers unless the
-    /// data came before that bound.
+    /// the memory of the sender's receive buffer. A small one has less than half of the initial one,
+    /// also with jumbo frames.
     ///
     /// Beyond the limit, such a connection is closed at once. A broker can fill the remaining
     /// memory during one search for the largest.
     pub fn is_large_holder(self, unread: impl FnOnce() -> usize) -> bool {
-        self.bound == BufferBound::SMALL && unread() > 2 * SMALL_BYTES
+        self.bound == BufferBound::SMALL && unread() > INITIAL_RECEIVED_BYTES
     }
 
     /// Returns to the initial bound.
@@ -193,7 +195,11 @@ impl BufferSizing {
     }
 
     fn recent_kib(self, second: u32) -> u16 {
-        self.recent_kib.checked_shr(second.saturating_sub(self.second)).unwrap_or(0)
+        match second.saturating_sub(self.second) {
+            0 => self.recent_kib,
+            // However quick it was, a receiver that stalls is slow in the third second.
+            seconds => self.recent_kib.min(4 * QUICK_KIB).checked_shr(seconds).unwrap_or(0),
+        }
     }
 }
 
@@ -279,7 +285,9 @@ mod tests {
         assert_eq!(bounds(&[(10, true); 9]), [16]);
         assert_eq!(bounds(&[(2, false), (1, true), (1, false)]), [64, 16, 64]);
         assert_eq!(bounds(&[(100, true); 9]), [16, 256]);
-        assert_eq!(bounds(&[(70, false), (40, true), (1, true), (1, true)])[4..], [1024, 256, 16]);
+        assert_eq!(bounds(&[(20, true); 9]), [16, 256]);
+        let slowing = [(2000, false), (1, true), (1, true), (1, true), (1, true)];
+        assert!(bounds(&slowing).ends_with(&[256, 16]));
     }
 
     #[test]
@@ -307,7 +315,7 @@ mod tests {
 
     #[test]
     fn only_a_slow_receiver_with_a_backlog_on_both_sides_is_closed_without_a_search() {
-        for (reads, unread_kib, expected) in [(2, 90, true), (2, 26, false), (40, 90, false)] {
+        for (reads, unread_kib, expected) in [(2, 90, true), (2, 53, false), (40, 90, false)] {
             let mut sizing = BufferSizing::default();
             let read =
                 ForwardedRead { bytes: 32 * KIB, is_full: true, second: 0, is_memory_tight: true };

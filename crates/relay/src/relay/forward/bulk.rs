@@ -6,8 +6,8 @@
 
 use tidegate_wire::buffers::ReadBuffers;
 
-/// The most that a bulk transfer leaves in the process for a receiver that may stall. HAProxy's
-/// buffer has the same size.
+/// The most that a bulk transfer without WebSocket leaves in the process for a receiver that may
+/// stall. HAProxy's buffer has the same size.
 pub(super) const UNPROVEN_READ_BYTES: usize = ReadBuffers::READ_BYTES / 2;
 
 /// Full reads in a row after which the kernel moves the bytes, if both sides are plain.

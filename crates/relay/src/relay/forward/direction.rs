@@ -434,9 +434,9 @@ impl Direction {
         })
     }
 
-    /// Bytes that can be forwarded without inspection.
+    /// Bytes that can be forwarded without inspection. A pipe is a large buffer, too.
     fn spliceable(&self, path: RelayPath, env: &ForwardEnv<'_>) -> usize {
-        if self.position.is_subscribe() || env.gate.is_some() || self.buffers.are_small() {
+        if self.position.is_subscribe() || env.gate.is_some() || !self.buffers.are_large() {
             return 0;
         }
         let unchecked = env.packets.as_ref().filter(|_| path == RelayPath::ToBroker);
