@@ -154,8 +154,8 @@ impl Core {
                 // in one batch, and not with a wake-up for each.
                 self.reader.pace.expect(self.pace(), now());
                 self.exchange_gossip();
-                if (self.channels.has_deferred)() {
-                    self.protocol.add_deferred();
+                if (self.channels.has_deferred)() && self.protocol.plans_no_push() {
+                    self.protocol.push(Push::Deferred, (self.facts)(), now());
                 }
             }
             self.push_if_due();
@@ -329,11 +329,6 @@ impl Core {
 
     fn push(&mut self, push: Push) {
         let now = now();
-        if push == Push::Deferred {
-            // The signal stays as it is: this push must not make the next change wait.
-            self.protocol.push(push, (self.facts)(), now);
-            return;
-        }
         let was_found = self.changes_at.take().is_some();
         let next = self.reader.pace.poll_at().or_else(|| self.protocol.paced(now));
         if next.is_none() {

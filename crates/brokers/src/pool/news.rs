@@ -66,9 +66,7 @@ impl Pool {
     pub(super) fn announce_counts(&self, news: CountNews) {
         let is_urgent = match news {
             CountNews::None => false,
-            CountNews::Deferred => {
-                self.intake.counts().is_some() || self.source_limiter.is_sending()
-            }
+            CountNews::Deferred => self.intake.counts().is_some() || self.source_limiter.is_used(),
             CountNews::Urgent => true,
         };
         if is_urgent {

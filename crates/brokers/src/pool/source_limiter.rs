@@ -157,9 +157,9 @@ impl SourceLimiter {
         }
     }
 
-    /// Whether a source uses so much of a limit that the other members are told.
-    pub(super) fn is_sending(&self) -> bool {
-        self.is_sending.load(Relaxed)
+    /// Whether any client has been subject to a limit.
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Relaxed)
     }
 
     /// Whether the first client has come, or the last one has left, since [`Self::publish`].

@@ -64,11 +64,11 @@ impl Drift {
     /// Sets the allowance for these listed rows. `is_prompt`: members wait for each other's news.
     pub(super) fn review(&mut self, rows: &[Row], members: u32, is_prompt: bool) {
         let best = rows.iter().map(Row::group).min();
-        let (mut connections, mut weights, mut step) = (0.0, 0.0, 0.0_f64);
+        let (mut connections, mut weights, mut step) = (0.0, 0.0, 1.0_f64);
         for row in rows.iter().filter(|row| Some(row.group()) == best) {
             connections += row.total();
             weights += row.weight;
-            step = step.max(row.weight_inverse);
+            step = step.min(row.weight_inverse);
         }
         let members = float(members.into());
         let allowance = HIDDEN_PART * connections / weights.max(1.0) / members;

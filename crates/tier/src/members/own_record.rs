@@ -273,10 +273,13 @@ impl OwnRecord {
                 self.ahead.insert(pool.clone());
             }
         }
-        // The other pools take their counts for sent, too.
+        // The other pools take their facts for sent, too.
         for report in reports {
-            let pushed = self.records.get(&report.pool);
-            if pushed.is_some_and(|pushed| pushed.facts.counts != report.facts.counts) {
+            let differs = |pushed: &PoolRecord| {
+                pushed.facts.counts != report.facts.counts
+                    || pushed.facts.source_usage != report.facts.source_usage
+            };
+            if self.records.get(&report.pool).is_some_and(differs) {
                 self.ahead.insert(report.pool.clone());
             }
         }
@@ -372,6 +375,21 @@ mod tests {
         let update = update.expect("news");
         let pools = update.pools.into_iter().map(|(pool, _)| pool);
         (update.complete, pools.collect())
+    }
+
+    #[test]
+    fn what_an_answer_has_read_of_another_pool_is_pushed() {
+        let now = Instant::now();
+        let mut with_clients = report("b", &[1]);
+        with_clients.facts.source_usage.has_clients = true;
+        for (other, is_ahead) in
+            [(report("b", &[1]), false), (report("b", &[2]), true), (with_clients, true)]
+        {
+            let mut own_record = own_record(now);
+            own_record.push(Push::All, vec![report("a", &[1]), report("b", &[1])], Vec::new(), now);
+            own_record.answer(vec![Answer::new("a", 1)], &[report("a", &[1]), other], now);
+            assert_eq!(own_record.is_ahead(), is_ahead);
+        }
     }
 
     #[test]

@@ -179,11 +179,6 @@ impl MemberProtocol {
         self.schedule.change(now.checked_sub(PUSH_DELAY).unwrap_or(now));
     }
 
-    /// The pools have changes that have waited for the heartbeat that was just sent.
-    pub const fn add_deferred(&mut self) {
-        self.schedule.add_deferred();
-    }
-
     /// A pool has a new claim.
     pub fn claim(&mut self, now: Instant) {
         self.schedule.claim(now);
@@ -485,6 +480,11 @@ impl MemberProtocol {
     /// The push that is due: read the pools and call [`Self::push`].
     pub fn take_push(&mut self, now: Instant) -> Option<Push> {
         self.schedule.take(self.members(), now)
+    }
+
+    /// After a heartbeat: whether changes that have waited for it need a [`Push::Deferred`].
+    pub fn plans_no_push(&self) -> bool {
+        self.schedule.is_idle(self.members())
     }
 
     /// During many changes: when the next push may be sent.

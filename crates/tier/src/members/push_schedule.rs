@@ -41,7 +41,6 @@ pub enum Push {
 pub struct PushSchedule {
     changed_at: Option<Instant>,
     all: bool,
-    has_deferred: bool,
     last_at: Option<Instant>,
     /// When the pushes so far would end if they kept the gap. Bursts move it ahead of now.
     paced_until: Option<Instant>,
@@ -65,9 +64,9 @@ impl PushSchedule {
         self.all = true;
     }
 
-    /// Records changes that have waited for the heartbeat that was just sent.
-    pub const fn add_deferred(&mut self) {
-        self.has_deferred = true;
+    /// Whether deferred changes need a push of their own. Any planned one takes them along.
+    pub fn is_idle(&self, members: usize) -> bool {
+        self.last_at.is_some() && self.due(members).is_none()
     }
 
     /// Records a new claim.
@@ -123,12 +122,12 @@ impl PushSchedule {
 
     /// The push to send now, if one is due.
     pub fn take(&mut self, members: usize, now: Instant) -> Option<Push> {
-        let has_deferred = std::mem::take(&mut self.has_deferred);
-        match self.due(members) {
-            // That push takes the deferred changes along.
-            Some(due) if now < due => return None,
-            None if self.last_at.is_some() => return has_deferred.then_some(Push::Deferred),
-            _ => {}
+        let is_due = match self.due(members) {
+            Some(due) => now >= due,
+            None => self.last_at.is_none(),
+        };
+        if !is_due {
+            return None;
         }
         let changed = self.changed_at.take().is_some() || self.last_at.is_none();
         let push = if self.all || self.last_at.is_none() {
@@ -196,17 +195,15 @@ mod tests {
     }
 
     #[test]
-    fn deferred_changes_go_out_once_and_not_beside_another_push() {
+    fn it_is_idle_only_after_the_repetition() {
         let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
         let mut schedule = PushSchedule::default();
-        let mut take_deferred = |ms| {
-            schedule.add_deferred();
-            schedule.take(3, at(ms))
-        };
-        let pushes = [0, 10, 50, 250].map(&mut take_deferred);
-        assert_eq!(pushes, [Some(Push::All), None, Some(Push::Repeat), Some(Push::Deferred)]);
-        assert_eq!((schedule.due(3), schedule.take(3, at(500))), (None, None));
+        assert!(!schedule.is_idle(3));
+        let idle = [0, 10, 50].map(|ms| {
+            schedule.take(3, start + Duration::from_millis(ms));
+            schedule.is_idle(3)
+        });
+        assert_eq!(idle, [false, false, true]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use tidegate_tier::balance::CountNews;
 use tidegate_tier::members::codec;
 use tidegate_tier::members::gossiped::GossipedRecord;
 use tidegate_tier::members::protocol::{AddressedMessage, Message, Receipt};
+use tidegate_tier::members::push_schedule::Push;
 use tidegate_tier::members::timing::{pace, prompt_pace};
 use tidegate_tier::members::view::{ClusterView, Staleness};
 
@@ -107,8 +108,9 @@ impl World {
         }
         process.wake_at = None;
         if process.protocol.send_heartbeat_if_due(time) {
-            if process.picker.count_news() != CountNews::None {
-                process.protocol.add_deferred();
+            if process.picker.count_news() != CountNews::None && process.protocol.plans_no_push() {
+                let reports = process.reports(at);
+                process.protocol.push(Push::Deferred, reports, at);
             }
             if let Some(record) = process.protocol.take_gossip(at) {
                 process.gossip.insert(index, Rc::new(record));
