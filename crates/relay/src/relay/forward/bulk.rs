@@ -6,7 +6,7 @@
 
 use tidegate_wire::buffers::ReadBuffers;
 
-/// The most that a bulk transfer without WebSocket leaves in the process for a receiver that may
+/// The most that a plain sender leaves in the process for a receiver without WebSocket that may
 /// stall. HAProxy's buffer has the same size.
 pub(super) const UNPROVEN_READ_BYTES: usize = ReadBuffers::READ_BYTES / 2;
 
@@ -28,29 +28,25 @@ pub(super) struct BulkDetector {
 }
 
 impl BulkDetector {
-    /// The size of the next read. `least` returns the size for a sink without room. `sink_room` costs system calls, and is only asked when the room
-    /// that it has reported is used up.
+    /// The size of the next read, which is `least` for a sink without room. `sink_room` costs system
+    /// calls, and is only asked when the room that it has reported is used up.
     #[inline]
-    pub(super) fn read_bytes(
-        &mut self,
-        least: impl FnOnce() -> usize,
-        sink_room: impl FnOnce() -> usize,
-    ) -> usize {
+    pub(super) fn read_bytes(&mut self, least: usize, sink_room: impl FnOnce() -> usize) -> usize {
         if !self.was_full {
-            return ReadBuffers::READ_BYTES;
+            return least;
         }
         if self.room == 0 {
             self.room = u8::try_from(sink_room() / ROOM_UNIT_BYTES).unwrap_or(u8::MAX);
         }
         let room = usize::from(self.room) * ROOM_UNIT_BYTES;
-        ReadBuffers::LARGE_READ_BYTES.min(least() + room)
+        ReadBuffers::LARGE_READ_BYTES.min(least + room)
     }
 
     #[inline]
     pub(super) fn record_read(&mut self, length: usize, has_rest: bool) {
-        let is_long = length >= ReadBuffers::READ_BYTES;
-        self.was_full = is_long || self.was_full && length >= UNPROVEN_READ_BYTES;
+        self.was_full = length >= UNPROVEN_READ_BYTES;
         if self.was_full && !has_rest {
+            let is_long = length >= ReadBuffers::READ_BYTES;
             self.in_a_row = if is_long { (self.in_a_row + 1).min(SPLICE_AFTER) } else { 0 };
             let used = u8::try_from(length.div_ceil(ROOM_UNIT_BYTES)).unwrap_or(u8::MAX);
             self.room = self.room.saturating_sub(used);
@@ -85,13 +81,10 @@ mod tests {
         let (mut bulk, mut asked) = (BulkDetector::default(), 0);
         let mut sizes = Vec::new();
         for available in [300, 300, usize::MAX, usize::MAX, usize::MAX, usize::MAX, usize::MAX] {
-            let size = bulk.read_bytes(
-                || ReadBuffers::READ_BYTES,
-                || {
-                    asked += 1;
-                    256 * KIB
-                },
-            );
+            let size = bulk.read_bytes(ReadBuffers::READ_BYTES, || {
+                asked += 1;
+                256 * KIB
+            });
             bulk.record_read(size.min(available), false);
             sizes.push(size / KIB);
         }
@@ -99,14 +92,14 @@ mod tests {
     }
 
     #[test]
-    fn a_sink_without_room_gets_short_reads_until_the_source_has_run_dry() {
+    fn a_receiver_that_may_stall_gets_longer_reads_only_for_the_room_that_it_has() {
         let mut bulk = BulkDetector::default();
-        let sizes = [usize::MAX, usize::MAX, usize::MAX, 300, usize::MAX].map(|available| {
-            let size = bulk.read_bytes(|| UNPROVEN_READ_BYTES, || 0);
-            bulk.record_read(size.min(available), false);
+        let sizes = [64, 48, 0, 0, 0].map(|room_kib| {
+            let size = bulk.read_bytes(UNPROVEN_READ_BYTES, || room_kib * KIB);
+            bulk.record_read(size, false);
             size / KIB
         });
-        assert_eq!((sizes, bulk.may_splice()), ([32, 16, 16, 16, 32], false));
+        assert_eq!((sizes, bulk.may_splice()), ([16, 64, 16, 16, 16], false));
     }
 
     proptest! {
@@ -119,7 +112,7 @@ mod tests {
                 let flushed = rest.min(room + freed);
                 (room, rest) = (room + freed - flushed, rest - flushed);
                 if rest == 0 {
-                    let length = bulk.read_bytes(|| ReadBuffers::READ_BYTES, || room).min(available);
+                    let length = bulk.read_bytes(ReadBuffers::READ_BYTES, || room).min(available);
                     (room, rest) = (room.saturating_sub(length), length.saturating_sub(room));
                     bulk.record_read(length, rest > 0);
                     prop_assert!(rest <= ReadBuffers::READ_BYTES);

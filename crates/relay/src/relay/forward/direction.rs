@@ -410,7 +410,13 @@ impl Direction {
 
     /// The size of the next read. Packet limits, the gate and the limit of unsent WebSocket frames
     /// rely on the usual size at most.
-    fn read_bytes(&mut self, path: RelayPath, sink: &Stream, env: &mut ForwardEnv<'_>) -> usize {
+    fn read_bytes(
+        &mut self,
+        path: RelayPath,
+        source: &Stream,
+        sink: &Stream,
+        env: &mut ForwardEnv<'_>,
+    ) -> usize {
         if let Some(framing) = sink.framing() {
             return framing.read_bytes();
         }
@@ -422,8 +428,9 @@ impl Direction {
         if self.buffers.are_small() {
             return UNPROVEN_READ_BYTES;
         }
-        let least =
-            || if self.buffers.are_large() { ReadBuffers::READ_BYTES } else { UNPROVEN_READ_BYTES };
+        // A TLS record or a frame yields less than is read, so its sender would never seem to have more.
+        let is_short = !self.buffers.are_large() && source.plain_socket().is_some();
+        let least = if is_short { UNPROVEN_READ_BYTES } else { ReadBuffers::READ_BYTES };
         self.bulk.read_bytes(least, || {
             let context = &env.guard.context;
             let may_be_large = !std::mem::replace(&mut env.has_asked_room, true)
@@ -453,7 +460,7 @@ impl Direction {
         env: &mut ForwardEnv<'_>,
         scratch: &mut Scratch,
     ) -> Poll<Step> {
-        let bytes_max = self.read_bytes(path, sink, env);
+        let bytes_max = self.read_bytes(path, source, sink, env);
         let Poll::Ready(read) = source.poll_read_at_most(&mut scratch.inbound, bytes_max) else {
             return match sink.send_carried(&mut scratch.sealed) {
                 Ok(()) => Poll::Pending,

@@ -3,6 +3,7 @@
 //!
 //! [`tidegate_tier::sockets::buffers`] has the rules.
 
+use super::bulk::UNPROVEN_READ_BYTES;
 use super::stream::Stream;
 use crate::reactor::Side;
 use crate::relay::guard::ConnectionGuard;
@@ -12,7 +13,6 @@ use crate::relay::worker_clock::WorkerClock;
 use parking_lot::MappedMutexGuard;
 use std::time::Duration;
 use tidegate_tier::sockets::buffers::{BufferBound, BufferSizing, ForwardedRead, SMALL_BYTES};
-use tidegate_wire::buffers::ReadBuffers;
 
 /// Bytes for a quick receiver rarely stay in a buffer, so they count this many times less towards a
 /// reading of the memory. In a small container, the readings would otherwise cost a third as much
@@ -65,7 +65,7 @@ impl KernelBuffers {
         }
         let read = ForwardedRead {
             bytes,
-            is_full: bytes >= ReadBuffers::READ_BYTES,
+            is_full: bytes >= UNPROVEN_READ_BYTES,
             second: second(guard),
             is_memory_tight: pressure.is_tight(),
         };
