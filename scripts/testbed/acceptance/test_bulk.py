@@ -17,7 +17,7 @@ tls = { cert = "listener.pem", key = "listener.key" }
 [pools.brokers]
 endpoints = ["127.0.0.21:1883"]
 """
-USUAL_READ, LARGE_READ = 32 * 1024, 128 * 1024
+FIRST_READ, LARGE_READ = 16 * 1024, 128 * 1024
 # It fills a usual read, and the kernel takes it at once. One is under way at a time, so the load of the machine changes nothing.
 PIECE = 40_000
 PIECES = 400
@@ -48,4 +48,4 @@ async def test_reads_become_large_for_a_client_that_keeps_up(bed, ca):
         assert is_whole
 
     sizes = [int(size, 16) for size in re.findall(r"recvfrom\(\w+, \w+, (\w+),", strace.output())]
-    assert (sizes[0], max(sizes)) == (USUAL_READ, LARGE_READ)
+    assert (sizes[0], max(sizes)) == (FIRST_READ, LARGE_READ)
