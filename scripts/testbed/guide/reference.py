@@ -43,10 +43,11 @@ async def upgrade_nodes(lab: TwoPortLab) -> str:
 
 async def take_out_of_service(lab: TwoPortLab) -> str:
     """The reference links to these two tasks of the guide, whose own lab has one port."""
-    empty, undrain = Recipe.read(EVERYDAY, "Take a broker out of service").prompted()
+    empty, drains, undrain = Recipe.read(EVERYDAY, "Take a broker out of service").prompted()
     await _start_emqx(lab)
     await lab.type(empty)
     await lab.until_on(NODES[1:])
+    await lab.type(drains)
     await lab.type(undrain)
     await _rebalance(lab)
     await _until_level(lab)
