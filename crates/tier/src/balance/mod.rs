@@ -4,12 +4,12 @@
 //! records, and one policy.
 //!
 //! Reading order: `row`, `table`, `silence`, `failed_logins` and `ration` (eligibility); `backlog`
-//! and `queue` (clients that wait for their turn); `peers` (their records); `drift` (when they need this member's);
-//! `least_connections`,
-//! the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers
-//! near endpoints; `join_pace` with `rate`; the policies `round_robin`, `random_two` and
-//! `rendezvous`; `picker`, which joins them. `excess` is for connections that exist, `ledger` and
-//! `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
+//! and `queue` (clients that wait for their turn); `peers` (their records) and `drift` (when to send
+//! ours); `least_connections`, the default policy, with `share`, `unevenness`, `claims` and
+//! `placement`; `zone`, which prefers near endpoints; `join_pace` with `rate`; the policies
+//! `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `excess` is for
+//! connections that exist, `ledger` and `answer_times` for operators. Locks are in `pool`, verdicts
+//! in `health`.
 
 mod answer_times;
 mod backlog;

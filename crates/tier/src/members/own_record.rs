@@ -273,7 +273,7 @@ impl OwnRecord {
                 self.ahead.insert(pool.clone());
             }
         }
-        // The other pools take their facts for sent, too.
+        // Reading a pool's facts marks them as sent, but this answer has only the claimed pools.
         for report in reports {
             let differs = |pushed: &PoolRecord| {
                 pushed.facts.counts != report.facts.counts

@@ -482,7 +482,8 @@ impl MemberProtocol {
         self.schedule.take(self.members(), now)
     }
 
-    /// After a heartbeat: whether changes that have waited for it need a [`Push::Deferred`].
+    /// Whether no push is planned. Changes that have waited for a heartbeat then need a
+    /// [`Push::Deferred`].
     pub fn plans_no_push(&self) -> bool {
         self.schedule.is_idle(self.members())
     }

@@ -6,8 +6,8 @@
 
 use tidegate_wire::buffers::ReadBuffers;
 
-/// The most that a plain sender leaves in the process for a receiver without WebSocket that may
-/// stall. HAProxy's buffer has the same size.
+/// The size of a read until its receiver has proved quick, and so the most that stays in the process
+/// if that stalls. HAProxy's buffer has the same size.
 pub(super) const UNPROVEN_READ_BYTES: usize = ReadBuffers::READ_BYTES / 2;
 
 /// Full reads in a row after which the kernel moves the bytes, if both sides are plain.

@@ -428,7 +428,8 @@ impl Direction {
         if self.buffers.are_small() {
             return UNPROVEN_READ_BYTES;
         }
-        // A TLS record or a frame yields less than is read, so its sender would never seem to have more.
+        // With TLS or frames, a short read yields even less payload. It would never count as full,
+        // and the buffers would never grow.
         let is_short = !self.buffers.are_large() && source.plain_socket().is_some();
         let least = if is_short { UNPROVEN_READ_BYTES } else { ReadBuffers::READ_BYTES };
         self.bulk.read_bytes(least, || {
